@@ -94,10 +94,11 @@ def test_every_page_fits_and_can_be_seen(farm, visit):
 def test_a_phone_has_all_pages_behind_one_button(farm, visit):
     page = visit(link(farm))
     page.set_viewport_size({"width": 390, "height": 844})
-    pools = page.get_by_role("link", name="Pools", exact=True)
-    playwright.expect(pools).to_be_hidden()
+    machines = page.get_by_role("link", name="Machines", exact=True)
+    playwright.expect(machines).to_be_hidden()
     page.get_by_role("button", name="Menu").click()
-    pools.click()
+    machines.click()
+    page.get_by_role("link", name="Pools", exact=True).click()
     playwright.expect(page.get_by_role("heading", name="Pools")).to_be_visible()
 
 

@@ -56,7 +56,7 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
     submit(ben, "huge", "--gpus 3", "true")
 
     page = settled(visit(json.loads(ben("console", "--print", "--output", "json")[1])["link"]), "/jobs/his")
-    expect(page.locator("#progress")).to_contain_text("when anna's job `hers` has to end")
+    expect(page.locator("#progress")).to_contain_text("when anna's job hers has to end")
     assert times(page.locator(".start")) == [free]
     page.get_by_role("link", name="Timeline of its pool").click()
     machine = page.locator(".machine")
@@ -64,7 +64,7 @@ def test_a_waiting_job_starts_when_the_task_before_it_has_to_end(lab, gate, visi
     expect(machine).to_contain_text("1 of 2 GPUs")
     expect(machine).to_contain_text("Reserved for his (ben)")
     assert times(machine) == [free, free + timedelta(hours=1)]
-    assert times(page.locator("#waiting")) == [free]
+    assert times(page.locator("#waiting")) == [free, free], "as the next start, and in the reason"
     expect(page.locator("#waiting tr", has_text="huge")).to_contain_text("not before the job or the cluster changes")
 
     # The GPU band spans five hours, and the present is at a fifth of its width.

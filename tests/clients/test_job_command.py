@@ -235,7 +235,7 @@ def test_several_jobs_at_a_time(own, gate):
     jobs = {job["id"]: job for job in json.loads(said("list", "--state", "waiting", "--output", "json")[1])["jobs"]}
     assert jobs["sort"]["taskCounts"]["active"] == 1 and "align" not in jobs
     shown = in_terminal([str(binary()), "job", "list", "--data-dir", str(own.data_dir)], lines=14, columns=80)
-    assert len(shown) <= 12 and max(map(len, shown)) <= 80 and shown[1].startswith("plot "), shown
+    assert len(shown) <= 12 and max(map(len, shown)) <= 80 and re.match(r"@\d+ +plot ", shown[1]), shown
     assert said("hold", "sort")[0] == 0
     assert "is released and still waits for the job align" in said("release", "sort")[1]
     assert said("hold", "align") == (0, "job align starts no more tasks; `lote job release` lets it continue\n")

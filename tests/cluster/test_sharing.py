@@ -242,3 +242,19 @@ def test_a_persons_schedule_runs_as_that_person_with_a_gpu(lab):
     assert lab.person("anna", "lote job cat nightly:job-1")[1] == "anna 0\n"
     lab.person("anna", "lote job retry nightly:job-1 --wait")
     assert lab.person("anna", "lote job cat nightly-job-1-retry-1")[1] == "anna 0\n"
+
+
+def test_a_retry_with_more_gpus_notifies_its_owner_again(lab):
+    for bring in ("never", "always"):
+        lines = f"""
+            mkdir {bring}; cd {bring}
+            lote job submit --id {bring} --here --bring {bring} --notify 'echo "$(id -un) $LOTE_AFTER"' --gpus 1 \\
+                -- sh -c '[ $CUDA_VISIBLE_DEVICES = 0,1 ]' >&2
+            lote job wait {bring}-notify >&2; lote logs {bring}-notify
+            lote job retry @last --gpus 2 --wait >&2
+            lote job wait {bring}-notify >&2; lote logs {bring}-notify
+        """
+        code, printed, complained = lab.person("anna", lines)
+        assert code == 0, complained
+        first, second = printed.splitlines()
+        assert second.startswith(f"anna {bring}: ") and second != first, complained

@@ -48,6 +48,11 @@ const SCHEDULE_REFUSALS: (&str, &str) =
 const NEAR_MISSES: (&str, &str) =
     ("test_submit.py::test_near_misses_are_understood_or_named", "a command needs no `--` before it");
 
+const MACHINES_TAB: (&str, &str) = (
+    "test_console_looks.py::test_a_phone_has_all_pages_behind_one_button",
+    "pools and nodes are under the tab Machines",
+);
+
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     SECOND_RETRY,
@@ -116,6 +121,7 @@ const RELEASES: [Release; 4] = [
             ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
             NEAR_MISSES,
+            MACHINES_TAB,
             SCHEDULE_REFUSALS,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
@@ -140,6 +146,15 @@ const RELEASES: [Release; 4] = [
                 "no start time is shown behind a task of unknown length",
             ),
             NEAR_MISSES,
+            (
+                "test_console_timeline.py::test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
+                "a reason shows names as code, without backticks",
+            ),
+            (
+                "test_job_command.py::test_several_jobs_at_a_time",
+                "in a terminal, the queue begins with the job's number",
+            ),
+            MACHINES_TAB,
             SCHEDULE_REFUSALS,
             (
                 "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",

@@ -1,7 +1,8 @@
 //! The options and helpers that all client commands share: the cluster's data folder, and JSON output.
 
 use crate::{Client, data_dir};
-use lote_terminal::output::Output;
+use lote_api::wording;
+use lote_terminal::output::{Output, one_line};
 use serde_json::Value;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -22,7 +23,22 @@ pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
 
 /// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of earlier releases for a pipe.
 pub fn reworded<T>(plain: T, released: T) -> T {
-    if std::io::stdout().is_terminal() { plain } else { released }
+    if is_for_a_person() { plain } else { released }
+}
+
+/// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier releases.
+pub fn is_for_a_person() -> bool {
+    std::io::stdout().is_terminal()
+}
+
+/// One line of the cluster's own text; in a terminal, without the names of Azure's interface.
+pub fn plain_sentence(text: &str) -> String {
+    if is_for_a_person() { one_line(&wording::sentence(text)) } else { one_line(text) }
+}
+
+/// The code of a task's failure; in a terminal, plain words for it.
+pub fn plain_failure(code: &str, message: &str) -> String {
+    one_line(reworded(wording::failure(code, message), code))
 }
 
 pub fn show(value: &Value) -> anyhow::Result<()> {

@@ -67,7 +67,7 @@ impl Client {
     }
 }
 
-fn of_older(error: anyhow::Error) -> anyhow::Error {
+pub(crate) fn of_older(error: anyhow::Error) -> anyhow::Error {
     match code_of(&error) {
         "InvalidUri" => {
             anyhow!("the coordinator is of an earlier build than this command; upgrade the coordinator")

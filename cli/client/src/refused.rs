@@ -134,7 +134,7 @@ impl Refused {
             "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
             "NodeNotFound" => format!("`lote node list {}` shows its nodes", name("pools", "POOL")),
             "FileNotFound" => "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned(),
-            "JobExists" => format!("choose another --id, or remove it with `lote job delete {}`; `lote job submit --resume` runs only the commands that it lacks", name("jobs", "JOB")),
+            "JobExists" => format!("choose another --id, or remove it with `lote job delete {}` if it is yours; --name need not be unique; `lote job submit --resume` runs only the commands that it lacks", name("jobs", "JOB")),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
             "PoolExists" => format!(
                 "choose another name, or change its size with `lote pool resize {} --nodes N`",

@@ -2,25 +2,25 @@
 
 use crate::call::End;
 use crate::elements;
+use crate::machines;
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers};
 use crate::state::State;
 use lote_api::filter::JobQuery;
 use lote_api::labels::{self, Label};
+use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_client::{Client, jobs, part};
 use lote_jobs::submit::slurm::dependency::{self, JobNaming, job_and_index};
 use lote_jobs::submit::slurm::rare::{self, PRIORITY_BASE};
 use lote_jobs::submit::slurm::{hosts, moments};
 use lote_shared::clock;
-use lote_shared::model::{HostChoice, Timestamp};
+use lote_shared::model::{Demand, HostChoice, Resources, Timestamp};
 use lote_shared::spec::StartChange;
 use lote_shared::typed::Memory;
 use lote_shared::typed::duration::slurm_seconds;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
-/// One command changes the time limit of at most this many unfinished tasks, because it must update each task separately.
-const TASKS_MAX: usize = 1_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS_MAX: u32 = 200;
 /// How long a job is kept from starting while it moves to another pool.
@@ -29,7 +29,7 @@ const PAUSE_MS: u64 = 60_000;
 /// The manual's text about the fields that can be changed.
 pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
                            Comment, Account, QOS, JobName, Nice; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
-                           NumCPUs, CPUsPerTask";
+                           NumCPUs, CPUsPerTask, Gres";
 
 /// One requested change to a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +93,7 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "minmemorycpu" => Change::Label(Label::MemoryPerCpu(value.parse::<Memory>()?.mib())),
         "mincpusnode" => Change::Label(Label::CpusPerNode(count()?)),
         "cpuspertask" => Change::Label(Label::CpusPerTask(count()?)),
+        "gres" | "trespernode" => Change::Label(Label::Gpus(read_gpus(value).ok_or_else(wrong)?)),
         "numcpus" => Change::Cpus(count()?),
         "partitionname" => return Err("`lote pool` changes partitions".to_owned()),
         _ => {
@@ -101,6 +102,18 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
             ));
         }
     })
+}
+
+/// Parses `gpu`, `gpu:2`, `gpu:a100` or `gres/gpu:a100:2`. An empty value asks for no GPU.
+fn read_gpus(value: &str) -> Option<GpuRequest> {
+    match value.trim_start_matches("gres/").trim_start_matches("gres:") {
+        "" | "none" => Some(GpuRequest::default()),
+        "gpu" => Some(GpuRequest { count: 1, of_type: None }),
+        other => {
+            let wanted = other.strip_prefix("gpu:").filter(|wanted| !wanted.contains(','))?;
+            wanted.parse().or_else(|_| format!("{wanted}:1").parse()).ok()
+        }
+    }
 }
 
 /// Parses the job's id and the requested changes.
@@ -160,7 +173,7 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     {
         return update_nodes(words).await;
     }
-    let (text, changes) = read(words, clock::wall().0).map_err(failed)?;
+    let (text, mut changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
     let (job, index) = elements::resolve_one(client, job_and_index(&text).ok_or_else(unknown)?).await?;
     let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
@@ -174,10 +187,22 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     {
         return Err(failed(format!("of a task TimeLimit alone can change: scontrol update JobId={job}")));
     }
+
+    for change in &mut changes {
+        if let Change::Cpus(all) = *change {
+            *change = Change::Label(Label::CpusPerNode(all.div_ceil(first.job.order.nodes.max(1))));
+        }
+    }
+    if first.state == State::Pending {
+        check_size(client, first, &changes).await?;
+    }
+
+    let tasks = index.is_some().then(|| rows.iter().map(task_id).collect::<Vec<_>>());
+    let limit_time = |limit| limit_time(client, &first.job.id, tasks.clone(), limit);
     let mut hosts = first.job.hosts.clone().unwrap_or_default();
     for change in changes {
         let done = match change {
-            Change::TimeLimit(limit) => limit_time(client, &rows, limit).await,
+            Change::TimeLimit(limit) => limit_time(limit).await,
             Change::MoreTime(more) => match first
                 .limit_s()
                 .and_then(|limit| limit.checked_add_signed(more))
@@ -186,12 +211,9 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
                 None => {
                     Err(failed("the job has no time limit, or none would be left; write the whole TimeLimit"))
                 }
-                limit => limit_time(client, &rows, limit).await,
+                limit => limit_time(limit).await,
             },
-            Change::Cpus(all) => {
-                let each = Label::CpusPerNode(all.div_ceil(first.job.order.nodes.max(1)));
-                of_job(client, &rows, Change::Label(each), &mut hosts).await
-            }
+
             change => of_job(client, &rows, change, &mut hosts).await,
         };
         done.map_err(|end| match end {
@@ -202,25 +224,51 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
     Ok(())
 }
 
-async fn limit_time(client: &Client, rows: &[Row], limit: Option<u64>) -> Result<(), End> {
-    let open: Vec<&Row> = rows.iter().filter(|row| row.state.is_open()).collect();
-    if open.len() > TASKS_MAX {
-        return Err(failed(format!(
-            "cannot change {} tasks at once; name at most {TASKS_MAX} in one command",
-            open.len()
-        )));
+/// Refuses a new size that `sbatch` would refuse.
+async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) -> Result<(), End> {
+    let resources = Resources { cores: job.cores, memory_mib: job.memory_mib, gpus: job.gpus };
+    let mut demand = Demand { resources, ..Demand::default() };
+    let mut order = job.order.clone();
+    let mut pool = &job.pool;
+    let mut is_resized = false;
+    for change in changes {
+        match change {
+            Change::Label(label) => is_resized |= label.resize(&mut order, &mut demand),
+            Change::Partition(other) => pool = other,
+            _ => {}
+        }
     }
-    for row in open {
-        let task = match row.part {
-            Part::One(index) => index.to_string(),
-            _ if row.task.task.is_empty() => "1".to_owned(),
-            _ => row.task.task.clone(),
-        };
-        let path = format!("/jobs/{}/tasks/{}", part(&row.job.id), part(&task));
-        let mut constraints = client.get(&path).await?["constraints"].take();
-        constraints["maxWallClockTime"] = limit.map_or(Value::Null, |limit| json!(format!("PT{limit}S")));
-        client.put(&path, &json!({ "constraints": constraints })).await?;
+    if !is_resized {
+        return Ok(());
     }
+
+    let partitions = machines::ask(client).await?;
+    if let Some(why) = machines::lack(&partitions, Some(pool), job.hosts.as_ref(), &demand, order.nodes) {
+        return Err(failed(format!("Requested node configuration is not available: {why}")));
+    }
+    match machines::exceeded_by(&partitions.each, &demand.resources, order.nodes) {
+        Some(why) => Err(failed(format!("Job violates accounting/QOS policy: {why}"))),
+        None => Ok(()),
+    }
+}
+
+fn task_id(row: &Row) -> String {
+    match row.part {
+        Part::One(index) => index.to_string(),
+        _ if row.task.task.is_empty() => "1".to_owned(),
+        _ => row.task.task.clone(),
+    }
+}
+
+async fn limit_time(
+    client: &Client,
+    job: &str,
+    tasks: Option<Vec<String>>,
+    limit: Option<u64>,
+) -> Result<(), End> {
+    let needs = TaskNeeds { time_limit_s: Some(limit.unwrap_or(0)), ..TaskNeeds::default() };
+    // In Slurm, a limit that has passed ends the job.
+    jobs::change_needs(client, job, &NeedsChange { needs, tasks, may_end_tasks: true }).await?;
     Ok(())
 }
 

@@ -91,6 +91,11 @@ fn terminal() -> Option<(usize, usize)> {
     console::Term::stdout().size_checked().map(|(lines, columns)| (lines.into(), columns.into()))
 }
 
+/// The terminal's width; `None` if stdout is not a terminal.
+pub fn width() -> Option<usize> {
+    terminal().map(|(_, columns)| columns)
+}
+
 /// How many table rows fit in the terminal, along with the headings, a note and the next prompt.
 pub fn rows_in_sight() -> Option<usize> {
     terminal().map(|(lines, _)| lines.saturating_sub(4).max(10))
@@ -99,7 +104,7 @@ pub fn rows_in_sight() -> Option<usize> {
 /// Formats a table whose columns fit their content. In a terminal, some columns are truncated to fit its width.
 pub fn table<'a, C: Copy + Into<Column<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
     let columns: Vec<Column<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
-    fitted(&columns, rows, terminal().map(|(_, columns)| columns))
+    fitted(&columns, rows, width())
 }
 
 fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> String {

@@ -5,7 +5,7 @@ use super::layout::{self, Page};
 use super::operate;
 use super::retry::run_again;
 use super::words::counted;
-use super::{PageRequest, ROOT, chosen, deletion, guarded, schedules};
+use super::{PageRequest, ROOT, chosen, deletion, guarded, job_needs, schedules};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::retry::{Retried, Which};
@@ -172,6 +172,7 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 .await?;
             Said::here("The priority is set.")
         }
+        "needs" => job_needs::carry_out(ask, form).await,
         "task-end" => {
             ask.perform(Operation::TaskTerminate, &[job, task], &nothing).await?;
             Said::here("The task is being cancelled.")
@@ -279,13 +280,14 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
 }
 
 async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error> {
-    let Retried { job: there, tasks: number, waiting_again, still_skipped, .. } =
+    let Retried { job: there, tasks: number, waiting_again, still_skipped, warnings, .. } =
         run_again(ask, job, which).await?;
     let mut sentences = vec![format!("{} will run again.", tasks(number))];
     sentences.extend(
         (!waiting_again.is_empty()).then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
     );
     sentences.extend(still_skipped.iter().map(|(job, why)| format!("{job} stays skipped. {why}")));
+    sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));
     let text = sentences.join(" ");
     if there == job { Said::here(&text) } else { Said::away(&text, link(&["jobs", &there])) }
 }

@@ -147,7 +147,7 @@ pub async fn shown(ask: &PageRequest, now: Timestamp) -> Markup {
         @if !lines.is_empty() {
             ul.attention aria-label="What needs you" {
                 @for AttentionLine { about, text, button: (name, page) } in lines.iter().take(SHOWN) {
-                    li { p { @if !about.is_empty() { b { (about) } " " } (text) } a.button href=(page) { (name) } }
+                    li { p { @if !about.is_empty() { b { (about) } " " } (super::words::sentence(text)) } a.button href=(page) { (name) } }
                 }
             }
         }

@@ -4,7 +4,9 @@ use super::address::{Address, link};
 use super::layout::Page;
 use super::nodes::each;
 use super::{PageRequest, inputs};
-use lote_coordinator::state::JobRecord;
+use lote_api::wording;
+use lote_coordinator::api::native::overview;
+use lote_coordinator::state::{Cluster, JobRecord};
 use lote_shared::model::{JobId, PoolKey, TaskId};
 use maud::html;
 use std::ops::ControlFlow;
@@ -23,14 +25,26 @@ fn task_found(ask: &PageRequest, (job, task): (JobId, TaskId)) -> (String, Strin
     (format!("task {} of {job}", inputs::name_by_id(ask, job, task)), link(&["jobs", job, task]))
 }
 
-/// Finds the jobs whose names contain `wanted`, and the tasks with exactly that name.
+/// Whether `wanted` is the job's number, or a part of its id, name or owner.
+fn is_match(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, wanted: &str) -> bool {
+    let has = |text: &str| text.to_lowercase().contains(wanted);
+    // The check of rights is slow, so it comes only after the name has matched.
+    let has_name = cluster.job_name(job.key).is_some_and(has)
+        && overview::name(cluster, &ask.visitor.caller, job).is_some_and(has);
+    has_name
+        || has(job.id.as_str())
+        || cluster.owner(job.key).is_some_and(has)
+        || wanted.trim_start_matches('@').parse() == Ok(job.key.0)
+}
+
+/// Finds the jobs that match `wanted`, and the tasks with exactly that name.
 async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     let task = TaskId::new(wanted).ok();
     let (mut jobs, mut tasks, mut seen) = (SearchHits::new(), Vec::new(), None);
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let after: Option<JobId> = seen.take();
         for job in cluster.jobs(ask.visitor.caller.account, after.as_ref()) {
-            if jobs.len() <= FOUND && job.id.as_str().to_lowercase().contains(wanted) {
+            if jobs.len() <= FOUND && is_match(ask, cluster, job, wanted) {
                 jobs.push(job_found(job));
             }
             let task = task.as_ref().filter(|_| tasks.len() <= FOUND);
@@ -58,9 +72,12 @@ async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
     let mut found: SearchHits = named.map(|(_, id)| (format!("pool {id}"), link(&["pools", id]))).collect();
     let looking = each(ask, pools.iter().map(|(pool, _)| *pool).collect(), |cluster, node| {
         let host = cluster.host(node.host).map(|host| host.name.as_str()).unwrap_or_default();
-        if found.len() <= FOUND && (has(&node.id) || has(host)) {
+        if found.len() <= FOUND && (has(&node.id) || has(&wording::node(&node.id)) || has(host)) {
             let pool = cluster.pool(node.pool).map(|pool| pool.id.to_string()).unwrap_or_default();
-            found.push((format!("node {} on {host}", node.id), link(&["nodes", &pool, &node.id])));
+            found.push((
+                format!("{} of pool {pool} on {host}", wording::node(&node.id)),
+                link(&["nodes", &pool, &node.id]),
+            ));
         }
     });
     looking.await;

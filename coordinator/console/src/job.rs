@@ -1,13 +1,17 @@
 //! The page of one job: task counts, failure reasons, and a filtered task table with the selected task's log beside it.
 
 use super::address::{Address, encoded, link};
+use super::forms::copy_of;
+use super::job_overview::{self, OnlyTask};
 use super::job_tasks::TaskFilter;
 use super::jobs::{is_over, left, obstacle, sense, standing};
 use super::layout::{FormAction, Page, button, form, main_button};
+use super::retry::{self, Retryable};
 use super::waiting::Outlook;
 use super::words::{self, Kind, count, moment};
-use super::{PageRequest, job_facts, job_failures, job_tasks, map, results, runs};
+use super::{PageRequest, job_facts, job_failures, job_needs, job_tasks, map, results, runs};
 use lote_coordinator::api::native::inspect::results_report;
+use lote_coordinator::api::native::overview;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::state::{Cluster, JobRecord};
 use lote_shared::model::{JobId, JobState};
@@ -20,6 +24,10 @@ struct View<'a> {
     cluster: &'a Cluster,
     job: &'a JobRecord,
     outlook: &'a Outlook<'a>,
+    retryable: Retryable,
+    /// Whether the page shows the job's only task instead of a table.
+    is_single: bool,
+    can_be_copied: bool,
 }
 
 pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page> {
@@ -31,24 +39,46 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
     })?;
     map::prepare(&ask.console, &[key]).await;
     let outlook = Outlook::new(ask, now);
+    let retryable = Retryable::of(ask, &name);
+    let can_be_copied = ask.may_add() && matches!(copy_of(ask, &id), Ok(Ok(_)));
+    let only_task = OnlyTask::of(ask, key);
+    let facts = job_overview::shown(&job_overview::read(ask, key), only_task.is_some());
+    // An address that picks a task is a link into the table.
+    let single = only_task.filter(|task| task.stays_alone && address.get("task").is_empty());
+
     // Each section takes the read lock separately, so that other requests do not wait for the whole page.
     let section = |make: fn(&View) -> Markup| {
         engine.read(|cluster| {
             let job = &cluster.with_retries(cluster.job_by_id(ask.visitor.caller.account, &id)?);
-            Some(make(&View { ask, address, cluster, job, outlook: &outlook }))
+            Some(make(&View {
+                ask,
+                address,
+                cluster,
+                job,
+                outlook: &outlook,
+                retryable,
+                can_be_copied,
+                is_single: single.is_some(),
+            }))
         })
     };
-    let progress = html! { (section(|view| view.progress())?) (outlook.of_job(key).await) (section(|view| view.priority())?) };
+    let progress = html! {
+        @if address.get("view").is_empty() { (facts) }
+        (section(|view| view.progress())?)
+        (outlook.of_job(key).await)
+        (section(|view| view.changes())?)
+    };
     let mut sections = vec![("head", section(|view| view.head())?), ("progress", progress)];
     if let Err(why) = ask.check(Right::Read, id.as_str()) {
         sections.push(("closed", html! { p.note { (why.detail) } }));
         return Some(Page::new(id.as_str(), sections));
     }
     match address.get("view") {
+        "" if let Some(task) = &single => sections.extend(task.sections(ask).await),
         "" => {
             sections.push(("map", section(|view| view.map())?));
-            sections.push(("failures", job_failures::shown(ask, address, key)));
-            let (list, picked) = job_tasks::shown(ask, address, key, now).await;
+            sections.push(("failures", job_failures::shown(ask, address, key, retryable)));
+            let (list, picked) = job_tasks::shown(ask, address, key, retryable, now).await;
             sections.extend([("tasks", list), ("picked", picked)]);
         }
         "results" => sections.push(("results", results::sheet::shown(ask, address, key).await)),
@@ -89,6 +119,8 @@ impl View<'_> {
             asks,
         };
         let first_run = self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
+        let name = overview::name(self.cluster, &ask.visitor.caller, job);
+        let is_deleted = job.state == JobState::Deleting;
         let tab = |view: &str, text: &str| {
             let is_here = self.address.get("view") == view;
             let url = format!("{}{}{view}", link(&["jobs", id]), if view.is_empty() { "" } else { "?view=" });
@@ -96,8 +128,9 @@ impl View<'_> {
         };
         html! {
             div.head {
-                h1 { (id) }
+                h1 { (name.unwrap_or(id)) }
                 p.note {
+                    "@" (job.key.0) " · "
                     (standing(self.cluster, job))
                     @if let Some(owner) = self.cluster.owner(job.key) { " · owner " (owner) }
                     " · pool " a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) }
@@ -107,7 +140,7 @@ impl View<'_> {
                     @for retry in self.cluster.runs(job.key).skip(1) { " · " a href=(link(&["jobs", retry.id.as_str()])) { (retry.id) } }
                 }
                 div.deeds {
-                    @if failed > 0 { (main_button(ask, &format!("{} {} {}", words::RETRY, count(failed), sense.word(Kind::Failed)), &deed("retry", None))) }
+                    @if failed > 0 && self.retryable != Retryable::None { (main_button(ask, &format!("{} {} {}", words::RETRY, count(failed), sense.word(Kind::Failed)), &deed("retry", None))) }
                     @match job.state {
                         JobState::Active => { (button(ask, "Pause", &deed("pause", None))) }
                         JobState::Disabled | JobState::Disabling => { (button(ask, "Resume", &deed("resume", None))) }
@@ -116,17 +149,21 @@ impl View<'_> {
                     @if !is_over(job) {
                         (button(ask, words::CANCEL, &deed("end", Some("Cancel the job and its running tasks?"))))
                     }
-                    @if ask.may_add() && ask.visitor.caller.may_read(self.cluster, id) { a.button href=(format!("{}?like={}", link(&["new", "job"]), encoded(id))) { "Run again with changes" } }
-                    (button(ask, "Delete …", &deed("delete", Some("Delete the job, with its tasks and their files?"))))
+                    @if self.can_be_copied { a.button href=(format!("{}?like={}", link(&["new", "job"]), encoded(id))) { "Run again with changes" } }
+                    @if !is_deleted { (button(ask, "Delete …", &deed("delete", Some("Delete the job, with its tasks and their files?")))) }
                 }
             }
+            @if failed > 0 && self.retryable == Retryable::None && !is_deleted { (retry::command(ask, &format!("@{}", job.key.0))) }
             nav.tabs aria-label="Views of the job" {
-                (tab("", "Tasks")) (tab("results", "Results")) (tab("times", "Times")) (tab("graph", "Graph")) (tab("events", "Events")) (tab("settings", "Settings"))
+                (tab("", if self.is_single { "Overview" } else { "Tasks" })) (tab("results", "Results"))
+                @if !self.is_single { (tab("times", "Times")) (tab("graph", "Graph")) }
+                (tab("events", "Events")) (tab("settings", "Settings"))
             }
         }
     }
 
-    fn progress(&self) -> Markup {
+    /// Renders the task counts, which filter the table.
+    fn counts(&self) -> Markup {
         let job = self.job;
         let wanted = job_tasks::wanted(self.address, &job.counts);
         let sense = sense(self.cluster, job);
@@ -147,23 +184,36 @@ impl View<'_> {
                 a href=(self.filter("all")) aria-current=[(are_listed && wanted == TaskFilter::All).then_some("true")] { "all" }
                 @if let Some(left) = left(self.cluster, job, self.outlook.now) { span.note { (left) } }
             }
-            @if let Some(report) = results_report(self.cluster, &self.ask.visitor.caller, job) {
-                @for sentence in report.sentences(self.id()) { p.warning { (sentence) } }
-            }
-            @if let Some(why) = obstacle(self.cluster, &self.ask.visitor.caller, self.outlook, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (why) } }
         }
     }
 
-    fn priority(&self) -> Markup {
+    fn progress(&self) -> Markup {
         let job = self.job;
         html! {
-            @if self.ask.visitor.may_act && !is_over(job) {
-                details {
-                    summary { "Priority" }
-                    (form(self.ask, &FormAction { what: "priority", names: &[("job", self.id())], asks: None }, &html! {
-                        label { "Priority, −1000 to 1000 " input type="number" name="priority" min="-1000" max="1000" value=(job.spec.priority); }
-                        button { "Set" }
-                    }))
+            @if !self.is_single { (self.counts()) }
+            @if let Some(report) = results_report(self.cluster, &self.ask.visitor.caller, job) {
+                @for sentence in report.sentences(self.id()) { p.warning { (words::sentence(&sentence)) } }
+            }
+            @if let Some(why) = obstacle(self.cluster, &self.ask.visitor.caller, self.outlook, job) { p.warning { @if !is_over(job) { "Nothing runs: " } (words::sentence(&why)) } }
+        }
+    }
+
+    /// Renders the forms that change an open job.
+    fn changes(&self) -> Markup {
+        let run = self.cluster.current_run(self.job);
+        // Only an operator can raise a priority above 0.
+        let highest = if self.ask.visitor.caller.person.is_some() { run.spec.priority.max(0) } else { 1_000 };
+        html! {
+            @if self.ask.visitor.may_act && !is_over(run) {
+                div.changes {
+                    details {
+                        summary { "Priority" }
+                        (form(self.ask, &FormAction { what: "priority", names: &[("job", run.id.as_str())], asks: None }, &html! {
+                            label { "Priority, −1000 to " (highest) " " input type="number" name="priority" min="-1000" max=(highest) value=(run.spec.priority); }
+                            button { "Set" }
+                        }))
+                    }
+                    (job_needs::shown(self.ask, self.id(), run))
                 }
             }
         }

@@ -5,6 +5,7 @@ use super::forms::copy_of;
 use super::specs::{self, SpecRedaction};
 use super::words::{moment, state};
 use super::{PageRequest, inputs};
+use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::events::TaskEvents;
 use lote_coordinator::state::{TaskEvent, TaskEventKind};
@@ -56,7 +57,7 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
                             td { (moment(event.at)) }
                             th scope="row" { a href=(link(&["jobs", job.as_str(), event.task.as_str()])) { (inputs::name_by_id(ask, job.as_str(), event.task.as_str())) } }
                             td { (state(class, text)) }
-                            td { @if let Some(node) = &event.node { (node) } }
+                            td { @if let Some(node) = &event.node { (wording::node(node)) } }
                             td.number { @if let Some(code) = event.exit_code { (code) } }
                             td { @if let Some(why) = &event.failure { (why.message) } }
                         }

@@ -5,10 +5,10 @@ use super::job_tasks::{TaskFilter, wanted};
 use super::jobs::sense;
 use super::layout::{FormAction, button};
 use super::map::letter;
+use super::retry::Retryable;
 use super::specs::SpecRedaction;
-use super::words::{count, counted};
+use super::words::{count, counted, machine};
 use super::{PageRequest, inputs};
-use lote_coordinator::api::native::inspect::node_name;
 use lote_coordinator::state::{Cluster, FailureGroup, TaskRecord};
 use lote_shared::model::{JobKey, TaskKey};
 use maud::{Markup, html};
@@ -29,7 +29,7 @@ struct Group {
 
 /// The exit code of a group's tasks, or their failure code if they have none.
 pub fn result(like: &FailureGroup) -> String {
-    like.exit_code.map_or_else(|| like.code.clone(), |code| format!("exit {code}"))
+    super::words::failure(like.exit_code, &like.code, &like.line)
 }
 
 fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
@@ -55,7 +55,7 @@ fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
     groups.into_iter().map(described).collect()
 }
 
-pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
+pub fn shown(ask: &PageRequest, address: &Address, job: JobKey, retryable: Retryable) -> Markup {
     let job = ask.console.api.engine.read(|cluster| {
         // No table is needed if the tasks were cancelled.
         let job = cluster.with_retries(cluster.job(job)?);
@@ -68,7 +68,7 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
     html! {
         h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
-            thead { tr { th {} th { "Result" } th { "Reason" } th.number { "Tasks" } th { "Which" } th { "Where" } th {} } }
+            thead { tr { th { "Group" } th { "Result" } th { "Reason" } th.number { "Tasks" } th { "Which" } th { "Where" } th {} } }
             tbody {
                 @for Group { number, like, tasks, which, places } in groups {
                     @let is_lit = wanted == TaskFilter::Group(number);
@@ -76,15 +76,15 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
                     @let group = if is_lit { String::new() } else { number.to_string() };
                     @let url = address.with(&[("group", &group), ("state", ""), ("after", ""), ("task", "")]);
                     tr aria-current=[is_lit.then_some("true")] {
-                        td { @if let Some(letter) = letter(number) { b.reason { (letter) } } }
+                        td { (number) @if let Some(letter) = letter(number) { " " b.reason title="Its mark in the grid" { (letter) } } }
                         td { (result(&like)) }
                         td.line { a.view href=(url) { @if like.line.is_empty() { "(nothing)" } @else { (veil.text(&like.line)) } } }
                         td.number { (count(tasks)) }
                         td.input { (which) }
                         td { (places) }
-                        td { (button(ask, "Retry", &FormAction {
+                        td { @if retryable != Retryable::None { (button(ask, "Retry", &FormAction {
                             what: "retry", names: &[("job", job.id.as_str()), ("group", &number.to_string())], asks: None,
-                        })) }
+                        })) } }
                     }
                 }
                 @if others > 0 {
@@ -97,11 +97,7 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
 
 fn places(cluster: &Cluster, tasks: &[&TaskRecord]) -> String {
     let nodes: BTreeSet<_> = tasks.iter().filter_map(|task| task.last_node).collect();
-    let hosts = nodes.iter().map(|node| {
-        let host = cluster.node(*node).and_then(|node| cluster.host(node.host));
-        host.map_or_else(|| node_name(cluster, *node), |host| host.name.clone())
-    });
-    let hosts: BTreeSet<String> = hosts.collect();
+    let hosts: BTreeSet<String> = nodes.into_iter().map(|node| machine(cluster, node)).collect();
     let more = hosts.len().saturating_sub(NAMED) as u64;
     named(hosts.into_iter().take(NAMED).collect(), more)
 }

@@ -2,11 +2,11 @@
 
 use super::address::{Address, link};
 use super::jobs::{is_over, more, sense};
+use super::retry::Retryable;
 use super::sweep::{self, Input, SortKey};
-use super::words::{Kind, count, maybe_moment, state};
+use super::words::{self, Kind, count, maybe_moment, state};
 use super::{PageRequest, files, inputs, job_failures, runs};
 use lote_coordinator::api::batch::lookup::{Slice, slice};
-use lote_coordinator::api::native::inspect::node_name;
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::Turn;
 use lote_coordinator::state::{Cluster, JobRecord, TaskCounts, TaskRecord};
@@ -185,9 +185,8 @@ fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Ma
 
 /// Returns a failed task's exit code or failure code, and the state of any other task.
 fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
-    match (Kind::of(task), task.exit_code, &task.failure) {
-        (Kind::Failed, Some(code), _) => format!("exit {code}"),
-        (Kind::Failed, None, Some(failure)) => failure.code.clone(),
+    match (Kind::of(task), &task.failure) {
+        (Kind::Failed, Some(failure)) => words::failure(task.exit_code, &failure.code, &failure.message),
         (kind, ..) => kind.word(is_job_over).to_owned(),
     }
 }
@@ -201,7 +200,13 @@ fn took_ms(task: &TaskRecord, now: Timestamp) -> Option<u64> {
 }
 
 /// Renders the task table, and the log of the picked task.
-pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Timestamp) -> (Markup, Markup) {
+pub async fn shown(
+    ask: &PageRequest,
+    address: &Address,
+    job: JobKey,
+    retryable: Retryable,
+    now: Timestamp,
+) -> (Markup, Markup) {
     let engine = &ask.console.api.engine;
     let Some(job) = engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned())) else {
         return Default::default();
@@ -239,9 +244,10 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
         asked.or_else(|| listed.find(|task| task.started.is_some())).cloned()
     });
     let name = picked.as_ref().map(|task| inputs::name(ask, task.key, task.id.as_str())).unwrap_or_default();
+    let can_choose = ask.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
     let (rows, panel) = engine.read(|cluster| {
         let table = Table {
-            ask,
+            can_choose,
             address,
             cluster,
             job: &job,
@@ -257,7 +263,7 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
     let heading = |column: &str, text: &str| heading(address, is_sortable, column, text);
     let list = html! {
         h2 { (title) }
-        (chosen(ask, &job))
+        @if can_choose { (chosen(&job, retryable)) }
         @if !is_sortable && (wants_order || !columns.is_empty()) { p.note { "Only jobs of up to " (count(SORTED_MAX as u64)) " tasks can be sorted." } }
         @if !rows.is_empty() {
             table.tasks {
@@ -277,25 +283,23 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey, now: Times
 }
 
 /// Renders the form that retries or cancels the selected tasks.
-fn chosen(ask: &PageRequest, job: &JobRecord) -> Markup {
+fn chosen(job: &JobRecord, retryable: Retryable) -> Markup {
     html! {
-        @if ask.visitor.may_act {
-            div.choosing {
-                form.deed #chosen method="post" action=(link(&["do"])) {
-                    input type="hidden" name="job" value=(job.id);
-                    label { input type="checkbox" data-all; " all of these" }
-                    label { "Tasks " input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off"; }
-                    output {}
-                    button name="what" value="retry-chosen" { "Retry chosen" }
-                    @if !is_over(job) { button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" { "Cancel chosen" } }
-                }
+        div.choosing {
+            form.deed #chosen method="post" action=(link(&["do"])) {
+                input type="hidden" name="job" value=(job.id);
+                label { input type="checkbox" data-all; " all of these" }
+                label { "Tasks " input name="tasks" size="12" placeholder="100-150, 200" autocomplete="off"; }
+                output {}
+                @if retryable == Retryable::All { button name="what" value="retry-chosen" { "Retry chosen" } }
+                @if !is_over(job) { button name="what" value="end-chosen" data-ask="Cancel the chosen tasks?" { "Cancel chosen" } }
             }
         }
     }
 }
 
 struct Table<'a> {
-    ask: &'a PageRequest,
+    can_choose: bool,
     address: &'a Address,
     cluster: &'a Cluster,
     job: &'a JobRecord,
@@ -314,9 +318,7 @@ impl Table<'_> {
     }
 
     fn host(&self, task: &TaskRecord) -> Option<String> {
-        let node = task.last_node?;
-        let host = self.cluster.node(node).and_then(|node| self.cluster.host(node.host));
-        Some(host.map_or_else(|| node_name(self.cluster, node), |host| host.name.clone()))
+        Some(words::machine(self.cluster, task.last_node?))
     }
 
     /// The id of the job, or of the retry, in which the task runs.
@@ -333,7 +335,7 @@ impl Table<'_> {
         html! {
             tr aria-current=[(self.picked == Some(task.key)).then_some("true")] {
                 th scope="row" {
-                    @if self.ask.visitor.may_act {
+                    @if self.can_choose {
                         input.choose type="checkbox" form="chosen" name="task" value=(id) aria-label=(format!("Choose {id}")); " "
                     }
                     a.pick href=(self.address.with(&[("task", id)])) title="Its log beside" { (id) }

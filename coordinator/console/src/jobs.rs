@@ -4,7 +4,8 @@ use super::address::{Address, link};
 use super::layout::Page;
 use super::waiting::Outlook;
 use super::words::{self, Kind, Sense, count, moment};
-use super::{PageRequest, attention, map, runs};
+use super::{PageRequest, attention, job_overview, map, runs};
+use lote_api::overview::JobOverview;
 use lote_coordinator::api::batch::Caller;
 use lote_coordinator::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
 use lote_coordinator::state::{Cluster, JobRecord};
@@ -81,18 +82,26 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let engine = &ask.console.api.engine;
     let (account, only) = (ask.visitor.caller.account, address.get("state"));
     let from = (Order::OpenFirst, place(address.get("after")));
-    let passes = |cluster: &Cluster, job: &JobRecord| {
+    let has_state = |cluster: &Cluster, job: &JobRecord| {
         only.is_empty()
             || Kind::of_job(jobs::standing(cluster, job)).name() == only
             // A job with failed tasks matches "failed" even while its other tasks run.
             || only == Kind::Failed.name() && cluster.failure_groups(job.key).next().is_some()
     };
+    let only_mine = !address.get("mine").is_empty();
+    let passes = |cluster: &Cluster, job: &JobRecord| {
+        (!only_mine || cluster.exact_owner(job.key) == ask.visitor.caller.person) && has_state(cluster, job)
+    };
+
     let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
     map::prepare(&ask.console, &found).await;
     let outlook = Outlook::new(ask, now);
     // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock separately.
     let row = |key: JobKey| {
-        engine.read(|cluster| Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), &outlook)))
+        let facts = job_overview::read(ask, key);
+        engine.read(|cluster| {
+            Some(row(ask, cluster, &cluster.with_retries(cluster.job(key)?), &facts, &outlook))
+        })
     };
     let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
     let total = engine.read(|cluster| cluster.job_count(account));
@@ -100,28 +109,54 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     Page::new("Jobs", vec![("attention", attention), ("jobs", shown(ask, address, &rows, next, total))])
 }
 
-fn row(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, outlook: &Outlook) -> Markup {
+fn row(
+    ask: &PageRequest,
+    cluster: &Cluster,
+    job: &JobRecord,
+    facts: &JobOverview,
+    outlook: &Outlook,
+) -> Markup {
     let id = job.id.as_str();
+    // The overview of a retry has the name of its job, so show the retry's own id.
+    let name = if cluster.is_part_of_another(job) { Some(id) } else { facts.name.as_deref() };
+    let note =
+        obstacle(cluster, &ask.visitor.caller, outlook, job).or_else(|| left(cluster, job, outlook.now));
     html! {
         tr {
             th scope="row" {
-                a href=(link(&["jobs", id])) { (id) }
-                @if let Some(owner) = cluster.owner(job.key) { " " span.note { (owner) } }
-            }
-            td { (standing(cluster, job)) }
-            td { a href=(link(&["pools", job.spec.pool.as_str()])) { (job.spec.pool) } }
-            td.wide {
-                (map::strip(&ask.console, job, sense(cluster, job)))
-                @if let Some(why) = obstacle(cluster, &ask.visitor.caller, outlook, job) { p.note { (why) } }
-                @else if let Some(left) = left(cluster, job, outlook.now) { p.note { (left) } }
-            }
-            td.number { (count(job.counts.succeeded + job.counts.failed)) " of " (count(runs::task_count(cluster, job.key) as u64)) }
-            td.number {
-                @if job.counts.failed > 0 {
-                    a.(sense(cluster, job).kind(Kind::Failed).name()) href=(format!("{}?state=failed", link(&["jobs", id]))) { (count(job.counts.failed)) }
+                a.title href=(link(&["jobs", id])) title=(id) { (name.or(facts.command.as_deref()).unwrap_or(id)) }
+                span.title.note {
+                    "@" (job.key.0)
+                    @if let Some(owner) = cluster.owner(job.key) { " · " (owner) }
+                    @if let (Some(_), Some(command)) = (name, &facts.command) { " · " (command) }
                 }
             }
+            td { (standing(cluster, job)) }
+            td.wide {
+                (tasks(ask, cluster, job))
+                @if let Some(note) = note { p.note { (words::sentence(&note)) } }
+                @else if let Some(ms) = facts.time_left_ms { p.note { "at most " (duration(ms)) " left" } }
+                @else if let Some(error) = &facts.last_error { p.note.title { (error) } }
+            }
+            td.number { @if facts.resources.gpus > 0 { (facts.resources.gpus) } }
+            td { (facts.machines_text().unwrap_or_default()) }
+            td.number { (facts.run_ms.map(duration).unwrap_or_default()) }
             td { (moment(job.created)) }
+        }
+    }
+}
+
+/// Renders the bar and the counts of a job that has several tasks.
+fn tasks(ask: &PageRequest, cluster: &Cluster, job: &JobRecord) -> Markup {
+    let total = runs::task_count(cluster, job.key) as u64;
+    let sense = sense(cluster, job);
+    html! {
+        @if total > 1 {
+            (map::strip(&ask.console, job, sense))
+            (count(job.counts.completed())) " of " (count(total)) " ended"
+            @if job.counts.failed > 0 {
+                ", " a href=(format!("{}?state=failed", link(&["jobs", job.id.as_str()]))) { (count(job.counts.failed)) " " (sense.word(Kind::Failed)) }
+            }
         }
     }
 }
@@ -134,12 +169,17 @@ fn shown(
     total: usize,
 ) -> Markup {
     let only = address.get("state");
+    let only_mine = !address.get("mine").is_empty();
     html! {
         div.head {
             h1 { "Jobs" }
+            nav.chips aria-label="Whose jobs" {
+                a href=(address.with(&[("mine", "yes"), ("after", "")])) aria-current=[only_mine.then_some("true")] { "mine" }
+                a href=(address.with(&[("mine", ""), ("after", "")])) aria-current=[(!only_mine).then_some("true")] { "everyone's" }
+            }
             nav.chips aria-label="Which jobs" {
                 a href=(address.with(&[("state", ""), ("after", "")])) aria-current=[only.is_empty().then_some("true")] {
-                    "all " (count(total as u64))
+                    "all" @if !only_mine { " " (count(total as u64)) }
                 }
                 @for kind in [Kind::Running, Kind::Waiting, Kind::Failed, Kind::Done, Kind::Cancelled] {
                     @let name = kind.name();
@@ -151,7 +191,7 @@ fn shown(
         @if !rows.is_empty() {
             table {
                 thead { tr {
-                    th { "Job" } th { "State" } th { "Pool" } th { "Tasks, first to last" } th.number { "Ended" } th.number { "Failed" } th { "Created" }
+                    th { "Job" } th { "State" } th { "Progress" } th.number { "GPUs" } th { "Machine" } th.number { "Run time" } th { "Created" }
                 } }
                 tbody { @for row in rows { (row) } }
             }

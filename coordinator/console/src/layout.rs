@@ -59,17 +59,18 @@ pub async fn asset(name: web::Path<String>) -> HttpResponse {
     }
 }
 
-const TABS: [(&str, &str); 9] = [
+const TABS: [(&str, &str); 7] = [
     ("", "Jobs"),
     ("timeline", "Timeline"),
     ("schedules", "Schedules"),
     ("stuck", "Stuck"),
-    ("nodes", "Nodes"),
-    ("pools", "Pools"),
+    ("cluster", "Machines"),
     ("storage", "Storage"),
     ("usage", "Usage"),
-    ("cluster", "Cluster"),
 ];
+
+/// The pages under the tab Machines.
+const MACHINE_VIEWS: [(&str, &str); 3] = [("cluster", "Overview"), ("pools", "Pools"), ("nodes", "Nodes")];
 
 fn head(title: &str, more: &Markup) -> Markup {
     html! {
@@ -90,6 +91,7 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
     let tab = match first {
         "jobs" => "",
         "silent" => "stuck",
+        "pools" | "nodes" => "cluster",
         other => other,
     };
     let script = html! { script type="module" src=(format!("{ROOT}/assets/console.js")) {} };
@@ -123,6 +125,11 @@ pub fn answer(ask: &PageRequest, response: HttpResponseBuilder, page: &Page) -> 
                     }
                 }
                 main #main {
+                    @if tab == "cluster" {
+                        nav.tabs aria-label="Views of the machines" {
+                            @for (path, name) in MACHINE_VIEWS { a href=(link(&[path])) aria-current=[(path == first).then_some("page")] { (name) } }
+                        }
+                    }
                     @for section in &page.sections { section id=(section.id) { (section.html) } }
                     div.messages {
                         (outdated(ask))

@@ -21,6 +21,8 @@ mod inputs;
 mod job;
 mod job_facts;
 mod job_failures;
+mod job_needs;
+mod job_overview;
 mod job_tasks;
 mod jobs;
 mod layout;
@@ -200,14 +202,30 @@ impl PageRequest {
     fn at(&self, address: &Address, parts: &[&str]) -> PageRequest {
         let mut ask = self.clone();
         ask.visitor.may_act &= match (&self.visitor.caller.person, parts) {
-            (None, _) => true,
             (_, ["jobs", job, ..]) => self.check(Right::Change, job).is_ok(),
+            (_, ["schedules", id]) => self.may_change_schedule(id),
+            (None, _) => true,
             (_, ["storage"]) => match address.get("container") {
                 "" => true,
                 container => self.has_container(Right::Change, container),
             },
             _ => false,
         };
+        ask
+    }
+
+    fn may_change_schedule(&self, id: &str) -> bool {
+        let caller = &self.visitor.caller;
+        self.console.api.engine.read(|cluster| {
+            let subject = AccessProperties::of_schedule(cluster, caller.account, id);
+            access::check_found(&caller.who(cluster), Right::Change, Thing::Schedule(id), subject).is_ok()
+        })
+    }
+
+    /// Returns a copy of this request with `may_act` set for one job, on a page that shows several.
+    fn for_job(&self, job: &str) -> PageRequest {
+        let mut ask = self.clone();
+        ask.visitor.may_act = self.may_add() && self.check(Right::Change, job).is_ok();
         ask
     }
 

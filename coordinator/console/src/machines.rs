@@ -2,13 +2,14 @@
 
 use super::PageRequest;
 use super::layout::{FormAction, Page, button, form};
-use super::words::{maybe_moment, state};
+use super::words::{maybe_moment, sentence, state};
 use lote_api::members::Load;
 use lote_api::states::{MemberState, TokenState};
+use lote_api::status::{Host, shared_mark};
 use lote_api::upgrade::{Awaited, Version};
 use lote_coordinator::api::native::members::tokens as tokens_of;
 use lote_coordinator::api::native::status::facts;
-use lote_shared::model::{Mib, Timestamp};
+use lote_shared::model::{HostKey, Mib, Timestamp};
 use maud::{Markup, html};
 
 pub async fn page(ask: &PageRequest) -> Page {
@@ -17,9 +18,9 @@ pub async fn page(ask: &PageRequest) -> Page {
     let problems = &facts.health.problems;
     let coordinators: Vec<_> = facts.coordinators().collect();
     let health = html! {
-        h1 { "Cluster" }
+        h1 { "Machines" }
         @if problems.is_empty() { p { (state("done", "All is well.")) } }
-        @for problem in problems { p.warning { (problem) } }
+        @for problem in problems { p.warning { (sentence(problem)) } }
         p.note { "Version " (facts.software) }
     };
     let members = html! {
@@ -45,7 +46,7 @@ pub async fn page(ask: &PageRequest) -> Page {
     let hosts = html! {
         h2 { "Workers" }
         table {
-            thead { tr { th { "Name" } th { "State" } th.number { "Cores" } th { "Processor" } th { "Memory" } th { "Disk" } th.number { "Nodes" } th { "Build" } th {} } }
+            thead { tr { th { "Name" } th { "State" } th.number { "Cores" } th { "GPUs" } th { "Processor" } th { "Memory" } th { "Disk" } th.number { "Nodes" } th { "Build" } th {} } }
             tbody {
                 @for host in &facts.hosts {
                     @let (name, now) = (host.name.as_str(), host.state.known().unwrap_or(MemberState::Unknown));
@@ -54,6 +55,7 @@ pub async fn page(ask: &PageRequest) -> Page {
                         th scope="row" { (name) }
                         td { (state(class, now.as_str())) @if let Some(drain) = &host.drain { br; small { (drain.reason) " (" (drain.at) ")" } } }
                         td.number { (host.cores_text()) }
+                        td { (gpus(ask, host).unwrap_or_default()) }
                         @for part in host.load.as_ref().map(in_use).unwrap_or_default() { td { (part) } }
                         td.number { (host.nodes) }
                         td { (host.software) }
@@ -70,12 +72,24 @@ pub async fn page(ask: &PageRequest) -> Page {
             }
         }
     };
-    let mut sections = vec![("health", health), ("members", members), ("hosts", hosts)];
+    let mut sections = vec![("health", health), ("hosts", hosts), ("members", members)];
     if is_operator && !coordinators.is_empty() {
         sections.push(("tokens", tokens(ask)));
         sections.extend(facts.version.as_ref().map(|facts| ("version", version(ask, facts))));
     }
-    Page::new("Cluster", sections)
+    Page::new("Machines", sections)
+}
+
+/// Describes a machine's GPUs, if it has any: `1 of 4 in use, NVIDIA A100`.
+fn gpus(ask: &PageRequest, host: &Host) -> Option<String> {
+    let key = HostKey(host.host);
+    ask.console.api.engine.read(|cluster| {
+        let (all, free) = cluster.machine_of(key).filter(|(all, _)| all.gpus > 0)?;
+        let of_type =
+            cluster.host(key)?.capacity.gpu_type().map(|name| format!(", {name}")).unwrap_or_default();
+        let used = all.gpus.saturating_sub(free.gpus);
+        Some(format!("{used} of {} in use{of_type}{}", all.gpus, shared_mark(host.shares_machine)))
+    })
 }
 
 /// Renders a machine's total CPU, memory and disk use.

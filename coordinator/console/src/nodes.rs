@@ -4,6 +4,7 @@ use super::address::{Address, encoded, link};
 use super::layout::{FormAction, Page, button};
 use super::words::{self, count, counted, maybe_moment, moment, node_class};
 use super::{PageRequest, ROOT, inputs};
+use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::of_node;
 use lote_coordinator::state::{Cluster, NodeRecord};
@@ -150,7 +151,7 @@ fn row(cluster: &Cluster, node: &NodeRecord) -> Markup {
     let running = cluster.node_load(node.key).running;
     html! {
         tr {
-            th scope="row" { a href=(link(&["nodes", pool, &node.id])) { (node.id) } }
+            th scope="row" { a href=(link(&["nodes", pool, &node.id])) { (wording::node(&node.id)) } }
             td { (words::node(node.state)) }
             td { (pool) }
             td { @if let Some(host) = cluster.host(node.host) { (host.name) } }
@@ -187,23 +188,34 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
     let names = [("pool", pool), ("node", name)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
     let known = facts.state.known().unwrap_or(NodeState::Unknown);
+    // While a node waits for its tasks, a stronger request can replace the first.
+    let is_in_transition =
+        matches!(known, NodeState::Rebooting | NodeState::Reimaging | NodeState::Deallocating)
+            && facts.holds.is_empty();
+    let can_restart = !facts.leaving
+        && !is_in_transition
+        && !matches!(known, NodeState::Deallocated | NodeState::Preempted);
     let is_enabled = facts.scheduling == SchedulingState::Enabled;
     let file =
         |name: &str| format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()));
     let head = html! {
         div.head {
-            h1 { (facts.node.as_str()) }
+            h1 title=(facts.node) { (wording::node(&facts.node)) }
             p.note {
                 (words::node(known)) " · pool " a href=(link(&["pools", pool])) { (pool) }
                 " · on " (facts.host.as_deref().unwrap_or_default()) " · " (counted(facts.tasks_run.into(), "task")) " run, " (facts.tasks_succeeded) " succeeded"
             }
             div.deeds {
                 @if known == NodeState::Deallocated { (button(ask, "Start", &deed("node-start", None))) }
-                @else if is_enabled { (button(ask, "Disable", &deed("node-disable", None))) }
-                @else { (button(ask, "Enable", &deed("node-enable", None))) }
-                (button(ask, "Reboot when idle", &deed("node-reboot-idle", None)))
-                (button(ask, "Reboot now …", &deed("node-reboot", Some("End its tasks, and restart the node?"))))
-                (button(ask, "Reimage …", &deed("node-reimage", Some("End its tasks, and delete all files of the node?"))))
+                @else if !facts.leaving {
+                    @if is_enabled { (button(ask, "Disable", &deed("node-disable", None))) }
+                    @else { (button(ask, "Enable", &deed("node-enable", None))) }
+                }
+                @if can_restart {
+                    (button(ask, "Reboot when idle", &deed("node-reboot-idle", None)))
+                    (button(ask, "Reboot now …", &deed("node-reboot", Some("End its tasks, and restart the node?"))))
+                    (button(ask, "Reimage …", &deed("node-reimage", Some("End its tasks, and delete all files of the node?"))))
+                }
             }
         }
         @for error in &facts.errors { p.warning { (error) } }
@@ -262,5 +274,8 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             pre tabindex="0" aria-label="What the start task wrote" { "…" }
         }
     };
-    Some(Page::new(name, vec![("head", head), ("tasks", tasks), ("lately", lately), ("log", log)]))
+    Some(Page::new(
+        wording::node(name),
+        vec![("head", head), ("tasks", tasks), ("lately", lately), ("log", log)],
+    ))
 }

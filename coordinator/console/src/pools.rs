@@ -5,9 +5,11 @@ use super::address::link;
 use super::layout::{FormAction, Page, button, form};
 use super::words::{self, counted, state};
 use lote_api::nodes::{NodeSummary, PoolDetails};
+use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::whole_pool;
 use lote_shared::model::NodeState;
+use lote_shared::model::pool::WHOLE_MACHINE;
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -34,7 +36,7 @@ pub fn page(ask: &PageRequest) -> Page {
                                 td.number { (pool.spec.target_dedicated + pool.spec.target_low_priority) }
                                 td.number { (of(NodeState::Running)) }
                                 td.number { (pool.spec.task_slots_per_node) }
-                                td { (pool.spec.vm_size) }
+                                td { (wording::size(&pool.spec.vm_size)) }
                                 td {
                                     @for error in pool.resize_errors.iter().take(1) { span.failed { (error.message) } }
                                     @if cluster.nodes_failed(pool.key) > 0 { " " (state("failed", &format!("{} failed", counted(cluster.nodes_failed(pool.key) as u64, "node")))) }
@@ -65,7 +67,7 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let head = html! {
         div.head {
             h1 { (id) }
-            p.note { (facts.allocation.as_str()) " · " (nodes.len()) " of " (counted(facts.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (text(&pool["vmSize"])) }
+            p.note { (facts.allocation.as_str()) " · " (nodes.len()) " of " (counted(facts.target.into(), "node")) " · " (counted(pool["taskSlotsPerNode"].as_u64().unwrap_or(1), "slot")) " each · " (wording::size(text(&pool["vmSize"]))) }
             div.deeds { (button(ask, "Delete …", &FormAction { what: "pool-delete", names: &[("pool", id)], asks: Some("Delete the pool, and give its machines back?") })) }
         }
         @for error in &facts.resize_errors { p.warning { (error) } }
@@ -86,10 +88,13 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
 fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Markup {
     let names = [("pool", id)];
     let formula = text(&pool["autoScaleFormula"]);
+    let follows_machines = pool["vmSize"] == WHOLE_MACHINE;
     let run = facts.scaled_by_formula.clone().unwrap_or_default();
     html! {
         h2 { "Size" }
-        @if formula.is_empty() {
+        @if follows_machines {
+            p { "It has a node on each machine. " code { "lote host drain MACHINE" } " takes one out of service." }
+        } @else if formula.is_empty() {
             (form(ask, &FormAction { what: "pool-resize", names: &names, asks: None }, &html! {
                 label { "Nodes " input type="number" name="dedicated" min="0" max="10000" value=(pool["targetDedicatedNodes"]); }
                 label { "of low priority " input type="number" name="low" min="0" max="10000" value=(pool["targetLowPriorityNodes"]); }
@@ -109,6 +114,8 @@ fn size(ask: &PageRequest, id: &str, facts: &PoolDetails, pool: &Value) -> Marku
                     button { "Set" }
                 }))
             }
+        }
+        @if ask.visitor.may_act && !follows_machines {
             details {
                 summary { "Scale by a formula" }
                 (form(ask, &FormAction { what: "pool-formula", names: &names, asks: None }, &html! {
@@ -129,7 +136,7 @@ fn listed(pool: &str, nodes: &[NodeSummary]) -> Markup {
             tbody {
                 @for node in nodes.iter().take(100) {
                     tr {
-                        th scope="row" { a href=(link(&["nodes", pool, node.node.as_str()])) { (node.node.as_str()) } }
+                        th scope="row" { a href=(link(&["nodes", pool, node.node.as_str()])) { (wording::node(&node.node)) } }
                         td { (words::node(node.state.known().unwrap_or(NodeState::Unknown))) } td { (node.host.as_deref().unwrap_or_default()) }
                         td.number { (node.running_slots) } td.number { (node.slots) }
                     }

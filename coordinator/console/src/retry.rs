@@ -5,9 +5,62 @@ use lote_api::retry::{Retried, Retry, Which};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
+use lote_coordinator::state::JobRecord;
+use lote_shared::model::{JobId, JobState, UserIdentity};
+use maud::{Markup, html};
 
 pub async fn run_again(ask: &PageRequest, job: &str, which: Which) -> Result<Retried, Error> {
     ask.check(Right::Change, job)?;
     let request = Retry { job: job.to_owned(), which, ..Retry::default() };
     retries::retry(&ask.console.api, &ask.visitor.caller, &request, None).await
+}
+
+/// Which tasks of a job the visitor can retry in the browser.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retryable {
+    All,
+    /// The tasks run as the visitor. Failed ones start again in their open job, which needs no new proof of identity.
+    Failed,
+    None,
+}
+
+impl Retryable {
+    /// Judges by the first task of each run, because all tasks of one submission run as the same user. Reads from disk.
+    pub fn of(ask: &PageRequest, job: &str) -> Retryable {
+        let engine = &ask.console.api.engine;
+        let caller = &ask.visitor.caller;
+        let runs = engine.read(|cluster| {
+            let job = cluster.job_by_id(caller.account, &JobId::new(job).ok()?)?;
+            let with_task = |run: &JobRecord| (run.clone(), cluster.first_task(run.key));
+            (job.state != JobState::Deleting)
+                .then(|| cluster.runs(job.key).map(with_task).collect::<Vec<_>>())
+        });
+        let Some(runs) = runs else { return Retryable::None };
+
+        for (run, task) in &runs {
+            let spec = task.and_then(|task| engine.task_spec(caller.account, task).ok()?);
+            if let Some(spec) = spec
+                && !spec.is_person_optional
+                && let UserIdentity::Person(person) = spec.user_identity
+            {
+                let is_visitor = caller.person_name() == Some(person.name.as_str());
+                let is_open = runs.len() == 1 && run.takes_tasks().is_ok();
+                return if is_visitor && is_open { Retryable::Failed } else { Retryable::None };
+            }
+        }
+        Retryable::All
+    }
+}
+
+/// Renders the command that takes the place of a Retry button. `arguments` begin with the job.
+pub fn command(ask: &PageRequest, arguments: &str) -> Markup {
+    let command = format!("lote job retry {arguments}");
+    html! {
+        @if ask.visitor.may_act {
+            p.instead {
+                "Its tasks run as their submitter, so retry from a terminal: " code { (command) } " "
+                button type="button" data-copy=(command) { "Copy" }
+            }
+        }
+    }
 }

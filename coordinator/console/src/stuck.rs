@@ -3,6 +3,7 @@
 
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
+use super::retry::Retryable;
 use super::words::{self, count};
 use super::{PageRequest, inputs};
 use futures::future::join_all;
@@ -117,13 +118,15 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
                 thead { tr { th { "Task" } th.number { "No output for" } th.number { "Runs for" } th.number { "Others took" } th {} th {} } }
                 tbody {
                     @for (ms, task) in stuck.into_iter().take(SHOWN) {
+                        @let ask = &ask.for_job(&task.job);
+                        @let can_retry = Retryable::of(ask, &task.job) == Retryable::All;
                         @let names = [("job", task.job.as_str()), ("task", task.task.as_str())];
                         tr {
                             th scope="row" { a href=(link(&["jobs", &task.job, &task.task])) { (task.job) " › " (inputs::name_by_id(ask, &task.job, &task.task)) } }
                             td.number { (duration(ms / 1_000 * 1_000)) }
                             td.number { (duration(now.0.saturating_sub(task.began.0) / 1_000 * 1_000)) }
                             td.number { @if task.usual_ms > 0 { (duration(task.usual_ms)) } }
-                            td { (button(ask, words::RETRY_RUNNING, &FormAction { what: "task-again", names: &names, asks: Some(words::ASKS_RETRY) })) }
+                            td { @if can_retry { (button(ask, words::RETRY_RUNNING, &FormAction { what: "task-again", names: &names, asks: Some(words::ASKS_RETRY) })) } }
                             td { (button(ask, words::CANCEL, &FormAction { what: "task-end", names: &names, asks: Some("Cancel the task?") })) }
                         }
                     }

@@ -5,11 +5,13 @@ use super::files::{self, Listed};
 use super::jobs::is_over;
 use super::layout::{FormAction, Page, button, main_button};
 use super::results::{Made, ResultLocation, look};
+use super::retry::{self, Retryable};
 use super::specs::{self, SpecRedaction};
 use super::words::{self, Kind, state};
 use super::{PageRequest, inputs};
 use lote_api::inspect::{AttemptDetails, TaskDetails};
 use lote_api::measured::MachineUse;
+use lote_api::wording;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::whole_task;
@@ -65,11 +67,12 @@ pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -
         Made::new(place, file.name.clone(), file.length)
     });
     let name = inputs::name_by_id(ask, job, task);
+    let output_to = serde_json::from_value(spec[OutputTo::MEMBER].clone()).ok();
     let mut sections = vec![
         ("head", head((ask, veil), (job, task), &facts, &state(kind.name(), word))),
         ("use", in_use(ask, (job, task)).await),
         ("attempts", attempts(&facts.attempts)),
-        ("log", html! { (elsewhere(&spec)) (files::log(job, task, &name, is_running)) }),
+        ("log", html! { (elsewhere(output_to)) (files::log(job, task, &name, is_running)) }),
         ("files", listed(address, (job, task), &files)),
         ("made", made(veil, &spec)),
     ];
@@ -100,6 +103,8 @@ fn head(
         .last()
         .and_then(|last| last.exit_code)
         .filter(|_| failure.starts_with("FailureExitCode"));
+    let retryable = Retryable::of(ask, job);
+    let has_failed = is_over && !failure.is_empty();
     let is_job_over = matches!(
         facts.job_state.known(),
         Some(JobState::Terminating | JobState::Completed | JobState::Deleting)
@@ -109,31 +114,31 @@ fn head(
             h1 { a href=(link(&["jobs", job])) { (job) } " › " (inputs::name_by_id(ask, job, task)) }
             p.note { (standing) " · pool " a href=(link(&["pools", &facts.pool])) { (facts.pool) } }
             div.deeds {
-                @if is_over && !failure.is_empty() { (main_button(ask, words::RETRY, &deed("task-again", None))) }
+                @if has_failed && retryable != Retryable::None { (main_button(ask, words::RETRY, &deed("task-again", None))) }
                 @if !is_over && !is_job_over {
-                    (button(ask, words::RETRY_RUNNING, &deed("task-again", Some(words::ASKS_RETRY))))
+                    @if retryable == Retryable::All { (button(ask, words::RETRY_RUNNING, &deed("task-again", Some(words::ASKS_RETRY)))) }
                     (button(ask, words::CANCEL, &deed("task-end", Some("Cancel the task?"))))
                 }
             }
         }
+        @if has_failed && retryable == Retryable::None { (retry::command(ask, &format!("{job} --tasks {task}"))) }
         @if let Some(code) = exit_code { p.warning { "The task ended with exit code " (code) "." } }
-        @else if !failure.is_empty() { p.warning { (veil.text(failure)) } }
+        @else if !failure.is_empty() { p.warning { (words::sentence(&veil.text(failure))) } }
         @if let Some(why) = &facts.waits_because {
-            @if is_job_over { p.warning { "It never ran: " (why) "." } }
-            @else { p.warning { "It waits: " (why) } }
+            @if is_job_over { p.warning { "It never ran: " (words::sentence(why)) "." } }
+            @else { p.warning { "It waits: " (words::sentence(why)) } }
         }
-        @if let Some(why) = &facts.waits_for_ever { p.warning { "It will never start: " (why) } }
+        @if let Some(why) = &facts.waits_for_ever { p.warning { "It will never start: " (words::sentence(why)) } }
     }
 }
 
 /// Names the files that the task writes its output to instead of its log, if any.
-fn elsewhere(spec: &Value) -> Markup {
-    let to = serde_json::from_value::<OutputTo>(spec[OutputTo::MEMBER].clone());
-    html! { @if let Ok(to) = to { p.note { "This task writes to files of its user: " (to.said()) "." } } }
+pub fn elsewhere(to: Option<OutputTo>) -> Markup {
+    html! { @if let Some(to) = to { p.note { "This task writes to files of its user: " (to.said()) "." } } }
 }
 
 /// Renders the current resource use of a running task.
-async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
+pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
     let Some(hosts) = ask.part::<HostFiles>() else { return html! {} };
     let machines = measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;
     let lines: Vec<String> = machines.iter().flatten().flat_map(MachineUse::lines).collect();
@@ -158,7 +163,7 @@ fn attempts(attempts: &[AttemptDetails]) -> Markup {
                     @for attempt in attempts.iter().rev() {
                         tr {
                             td.number { (attempt.attempt) }
-                            td { (attempt.node) }
+                            td { (wording::node(&attempt.node)) }
                             td { @if let Some(at) = moment(&attempt.started) { (at) } }
                             td { @if let Some(at) = moment(&attempt.ended) { (at) } }
                             td { (attempt.outcome) }

@@ -3,7 +3,7 @@
 use super::PageRequest;
 use super::address::{Address, link};
 use super::jobs::is_over;
-use super::words::{count, planned};
+use super::words::{count, planned, sentence};
 use lote_api::jobs::QueuePosition;
 use lote_coordinator::api::native::inspect::reason;
 use lote_coordinator::api::native::jobs::{Order, find};
@@ -88,7 +88,7 @@ impl<'a> Outlook<'a> {
         html! {
             p.start {
                 "Next start: " (engine.read(|cluster| self.start(cluster, run, positions.get(&run))))
-                @if let Some(why) = why { span.note { " · " (why) } }
+                @if let Some(why) = why { span.note { " · " (sentence(&why)) } }
                 " · " a href=(Address::at(&["timeline"]).with(&[("job", id.as_str())])) { "Timeline of its pool" }
             }
         }
@@ -145,7 +145,7 @@ impl<'a> Outlook<'a> {
                 td { (cluster.owner(job.key).unwrap_or_default()) }
                 td.number { (count(cluster.task_counts(job).active)) }
                 td { (self.start(cluster, job.key, position)) }
-                td.wide { (self.why(cluster, job).unwrap_or_default()) }
+                td.wide { (sentence(&self.why(cluster, job).unwrap_or_default())) }
             }
         }
     }

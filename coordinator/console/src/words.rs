@@ -1,8 +1,10 @@
 //! Formats numbers, times and states for pages.
 
+use lote_api::wording;
+use lote_coordinator::api::native::inspect::machine_name;
 use lote_coordinator::api::native::jobs::JobStatus;
-use lote_coordinator::state::{TaskCounts, TaskPlace, TaskRecord};
-use lote_shared::model::{FailureInfo, NodeState, TaskResult, TaskState, Timestamp};
+use lote_coordinator::state::{Cluster, TaskCounts, TaskPlace, TaskRecord};
+use lote_shared::model::{FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};
 
 /// The label of the button that retries tasks without confirmation.
@@ -55,6 +57,40 @@ pub fn planned(at: Timestamp) -> Markup {
 
 pub fn maybe_moment(at: Option<Timestamp>) -> Markup {
     at.map_or_else(|| html! {}, moment)
+}
+
+/// Renders one of the cluster's sentences: names in backticks as code, and times in the reader's zone.
+pub fn sentence(text: &str) -> Markup {
+    html! {
+        @for (place, part) in wording::sentence(text).split('`').enumerate() {
+            @if place % 2 == 1 { code { (part) } }
+            @else {
+                @for piece in part.split_inclusive(" UTC") {
+                    @if let Some((before, at)) = split_time(piece) { (before) (planned(at)) } @else { (piece) }
+                }
+            }
+        }
+    }
+}
+
+/// Splits off the time at the end of a text.
+fn split_time(text: &str) -> Option<(&str, Timestamp)> {
+    let text = text.strip_suffix(" UTC")?;
+    let (before, time) = text.split_at_checked(text.len().checked_sub("2026-03-01 14:20".len())?)?;
+    Some((before, Timestamp::parse(&format!("{}:00Z", time.replace(' ', "T")))?))
+}
+
+/// The name of a node's machine, or the node's short name if it is gone.
+pub fn machine(cluster: &Cluster, node: NodeKey) -> String {
+    wording::node(&machine_name(cluster, node))
+}
+
+/// A task's own exit code, or else the reason why it failed.
+pub fn failure(exit_code: Option<i32>, code: &str, message: &str) -> String {
+    match exit_code {
+        Some(exit_code) if code == "FailureExitCode" => format!("exit {exit_code}"),
+        _ => wording::failure(code, message).to_owned(),
+    }
 }
 
 /// A task's state as the console names and colours it.

@@ -55,6 +55,8 @@ impl Pages {
         retry::service(config);
         start::service(config);
         labels::service(config);
+        native::needs::service(config);
+        native::overview::service(config);
         resources::service(config);
         usage::service(config);
         retention::service(config);

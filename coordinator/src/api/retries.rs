@@ -6,12 +6,13 @@
 
 mod choice;
 mod copy;
+mod notification;
 
 use super::batch::access::{self, AccessProperties};
 use super::batch::errors::{Code, Error};
 use super::batch::{BatchApi, Caller, lookup};
 use super::native::folders;
-use super::native::submission::JobWriter;
+use super::native::submission::{self, JobWriter};
 use crate::auth::rights::{Right, Thing, Who};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
@@ -156,6 +157,7 @@ impl Retrier<'_> {
             all.tasks += one.tasks;
             all.runs_as_person |= one.runs_as_person;
             all.has_text |= one.has_text;
+            all.warnings.extend(one.warnings);
             if only.is_some() {
                 all.job = one.job;
             }
@@ -205,6 +207,7 @@ impl Retrier<'_> {
         };
         let is_as_it_was = self.request.files.is_none()
             && self.request.snapshot.is_none()
+            && self.request.needs.is_empty()
             && choice.people.iter().all(|(stored, _)| is_caller(stored));
         if self.belongs && is_as_it_was && choice.can_be_reactivated {
             self.reactivate(job, &choice).await?;
@@ -213,9 +216,16 @@ impl Retrier<'_> {
         self.check_authors(job, &choice)?;
         let copier = Copier::new(self, job, &choice);
         let spec = copier.job(id?, wanted)?;
-        let id = spec.id.to_string();
+        let id = spec.id.clone();
         self.create(job, spec, &copier).await?;
-        Ok(Retried { job: id, ..answer })
+
+        let of_size =
+            |cluster: &Cluster| Some(submission::warnings(cluster, cluster.job_by_id(job.account, &id)?.key));
+        let mut warnings = self.api.engine.read(of_size).unwrap_or_default();
+        if let Err(error) = self.notify_again(job, &id).await {
+            warnings.push(format!("the retry sends no notification. {}", error.text()));
+        }
+        Ok(Retried { job: id.to_string(), warnings, ..answer })
     }
 
     fn new_id(&self, job: &JobRecord) -> Result<JobId, Error> {
@@ -324,7 +334,8 @@ impl Retrier<'_> {
                 };
                 match result {
                     Ok(Retried { tasks: 0, .. }) => {}
-                    Ok(_) => {
+                    Ok(Retried { warnings, .. }) => {
+                        answer.warnings.extend(warnings);
                         left.remove(&first.id);
                         revived.insert(first.key);
                         next.push_back(run.first_run());

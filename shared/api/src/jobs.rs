@@ -1,5 +1,6 @@
 //! Job lists, failure groups and the retention of jobs. Times are in RFC 3339.
 
+use crate::overview::JobOverview;
 use crate::states::Reported;
 use crate::views::JobStatus;
 use lote_types::model::JobState;
@@ -48,6 +49,9 @@ pub struct JobSummary {
     pub ended: Option<String>,
     #[serde(flatten)]
     pub queue: Option<QueuePosition>,
+    /// Set if the list was asked for with `overview=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overview: Option<Box<JobOverview>>,
 }
 
 impl JobSummary {

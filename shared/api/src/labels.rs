@@ -1,5 +1,8 @@
 //! Changes the Slurm options that are stored with a job: `POST` a [`Label`] to [`path`].
 
+use crate::needs::GpuRequest;
+use lote_types::model::Demand;
+use lote_types::spec::slurm::Order;
 use serde::{Deserialize, Serialize};
 
 /// Returns the path for changing a job's labels. `job` is the URL-encoded job id.
@@ -30,4 +33,41 @@ pub enum Label {
     CpusPerNode(u32),
     /// The requested CPUs per task. Can change only before the job starts.
     CpusPerTask(u32),
+    /// The requested GPUs per node. Can change only before the job starts.
+    Gpus(GpuRequest),
+}
+
+impl Label {
+    /// Applies a change of size to a job's options and to its demand. Returns false for any other label.
+    pub fn resize(&self, order: &mut Order, demand: &mut Demand) -> bool {
+        let nodes = order.nodes.max(1);
+        let resources = &mut demand.resources;
+        match *self {
+            Label::MemoryPerNode(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (Some(mib), None),
+            Label::MemoryPerCpu(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (None, Some(mib)),
+            Label::CpusPerNode(cpus) => {
+                resources.cores = cpus.max(1);
+                order.cpus_per_task = order.cpus_per_task.map(|each| each.min(cpus));
+                order.cpus = resources.cores.saturating_mul(nodes);
+            }
+            Label::CpusPerTask(cpus) => {
+                let tasks = order.ntasks.unwrap_or(nodes).div_ceil(nodes);
+                resources.cores = cpus.saturating_mul(tasks).max(1);
+                order.cpus_per_task = Some(cpus);
+                order.cpus = resources.cores.saturating_mul(nodes);
+            }
+            Label::Gpus(GpuRequest { count, ref of_type }) => {
+                resources.gpus = count;
+                demand.gpu_type.clone_from(of_type);
+                order.set_gpus((count > 0).then_some(count));
+            }
+            Label::Comment(_) | Label::Account(_) | Label::Qos(_) | Label::Name(_) | Label::Nice(_) => {
+                return false;
+            }
+        }
+
+        let of_cores = order.mem_per_cpu_mib.map(|mib| mib.saturating_mul(resources.cores.max(1).into()));
+        resources.memory_mib = order.mem_per_node_mib.or(of_cores).unwrap_or(resources.memory_mib);
+        true
+    }
 }

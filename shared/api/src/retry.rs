@@ -1,5 +1,6 @@
 //! Retries of a job's tasks, and the runs of a job that has retries.
 
+use crate::needs::TaskNeeds;
 use crate::states::Reported;
 use lote_types::model::JobState;
 use lote_types::spec::folder::Snapshot;
@@ -29,6 +30,9 @@ pub struct Retry {
     pub as_me: bool,
     /// Whether to only find the tasks, without running them.
     pub dry_run: bool,
+    /// The time limit and resources in which the retry differs from the submitted job.
+    #[serde(skip_serializing_if = "TaskNeeds::is_empty")]
+    pub needs: TaskNeeds,
 }
 
 /// Selects the tasks to retry, based on the latest run of each task.
@@ -71,16 +75,17 @@ pub struct Retried {
     pub waiting_again: Vec<String>,
     /// The dependent jobs that stay skipped, each with the reason.
     pub still_skipped: Vec<(String, String)>,
+    pub warnings: Vec<String>,
 }
 
 impl Retried {
-    /// Returns messages for the user about the dependent jobs that were skipped.
+    /// Returns messages for the user about the dependent jobs that were skipped, and the warnings.
     pub fn notes(&self) -> Vec<String> {
         let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
         let waiting = waiting.map(|jobs| format!("these jobs were skipped and wait again: {jobs}"));
         let skipped =
             self.still_skipped.iter().map(|(job, why)| format!("the job {job} stays skipped. {why}"));
-        waiting.into_iter().chain(skipped).collect()
+        waiting.into_iter().chain(skipped).chain(self.warnings.clone()).collect()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Asks the cluster to run tasks again.
 
+use crate::pass::LoginEnded;
 use crate::person::Person;
 use crate::{Client, code_of, part, refused};
 use anyhow::{Context, anyhow};
@@ -24,11 +25,14 @@ pub async fn run(client: &Client, request: &Request, plan: &Retried) -> anyhow::
     };
     let user = Some(rustix::process::geteuid().as_raw());
     match post(client, person.as_ref(), &Request { user, ..request.clone() }).await {
-        Err(error) if !plan.runs_as_person && code_of(&error) == "AuthenticationFailed" => {
-            post(client, None, request).await
-        }
+        Err(error) if !plan.runs_as_person && is_not_accepted(&error) => post(client, None, request).await,
         answer => answer,
     }
+}
+
+/// Whether the cluster refused the proof of identity. After `lote login`, the client takes that for the end of the login.
+fn is_not_accepted(error: &anyhow::Error) -> bool {
+    code_of(error) == "AuthenticationFailed" || error.is::<LoginEnded>()
 }
 
 async fn post(client: &Client, person: Option<&Person>, request: &Request) -> anyhow::Result<Retried> {

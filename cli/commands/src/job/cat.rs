@@ -3,17 +3,19 @@
 mod all;
 
 use anyhow::bail;
-use lote_client::jobs::runs;
+use lote_client::jobs::{reference, runs};
+use lote_client::options::is_for_a_person;
 use lote_client::{Client, code_of, part};
 use lote_jobs::follow::task::{FollowedFile, follow, may_run};
 use lote_shared::model::OutputTo;
 use serde_json::Value;
+use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Cat {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     job: String,
     /// Id of the task; tasks of a range have their number [default: 1]
     task: Option<String>,
@@ -23,7 +25,10 @@ pub struct Cat {
     /// Put the task's input and a tab before each line; without a task, it implies --all
     #[arg(long)]
     tag: bool,
-    /// Print stderr instead of stdout.
+    /// Print only stdout [default: both streams in a terminal, and otherwise stdout]
+    #[arg(long, conflicts_with_all = ["file", "stderr"])]
+    stdout: bool,
+    /// Print only stderr
     #[arg(long, conflicts_with = "file")]
     stderr: bool,
     /// Print this file of the task, e.g. wd/result.txt.
@@ -39,6 +44,7 @@ pub struct Cat {
 
 pub async fn main(cat: &Cat) -> anyhow::Result<()> {
     let client = Client::of(&cat.data_dir)?;
+    let cat = &Cat { job: reference::to_read(&client, &cat.job).await?, ..cat.clone() };
     if cat.all || cat.tag {
         return all::print(&client, cat).await;
     }
@@ -71,29 +77,45 @@ impl Source<'_> {
         format!("/jobs/{}/tasks/{}", part(self.run), part(self.task))
     }
 
-    fn file_path(&self) -> String {
-        let name = match &self.cat.file {
-            Some(file) => file.as_str(),
-            None if self.cat.stderr => "stderr.txt",
-            None => "stdout.txt",
+    /// The files to print. Errors come last, where a reader looks first.
+    fn file_paths(&self) -> Vec<String> {
+        let names = match &self.cat.file {
+            Some(file) => vec![file.as_str()],
+            None if self.cat.stderr => vec!["stderr.txt"],
+            None if self.cat.stdout || !is_for_a_person() => vec!["stdout.txt"],
+            None => vec!["stdout.txt", "stderr.txt"],
         };
-        format!("{}/files/{}", self.task_path(), part(name))
+        names.into_iter().map(|name| format!("{}/files/{}", self.task_path(), part(name))).collect()
+    }
+
+    /// Copies what the files hold now, and returns the number of bytes.
+    async fn copy(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<u64> {
+        let mut total = 0;
+        for path in self.file_paths() {
+            let mut length = 0;
+            client.get_after(&path, &mut length, out).await?;
+            total += length;
+        }
+        Ok(total)
     }
 
     async fn print(&self, client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
         let Source { cat, run, task } = *self;
         if cat.follow {
-            let (ended, failed) =
-                follow(client, run, task, &mut [FollowedFile::new(self.file_path(), out)]).await?;
+            let out = RefCell::new(out);
+            let mut writers = [SharedWriter(&out), SharedWriter(&out)];
+            let files = self.file_paths().into_iter().zip(&mut writers);
+            let mut files: Vec<_> = files.map(|(path, writer)| FollowedFile::new(path, writer)).collect();
+
+            let (ended, failed) = follow(client, run, task, &mut files).await?;
             if cat.file.is_none() {
                 say_where(task, &ended);
             }
             return failed
                 .map_or(Ok(()), |error| Err(error.context("reading what the completed task wrote")));
         }
-        let mut length = 0;
-        let written = client.get_after(&self.file_path(), &mut length, out).await;
-        if written.is_ok() && length == 0 && cat.file.is_none() {
+        let written = self.copy(client, out).await;
+        if matches!(written, Ok(0)) && cat.file.is_none() {
             say_where(task, &client.get(&self.task_path()).await?);
         }
         if written.as_ref().is_err_and(|error| code_of(error) == "TaskFilesUnavailable")
@@ -107,7 +129,20 @@ impl Source<'_> {
                 "task {task} has not started yet: --follow waits for it, `lote inspect task {run} {task}` says why"
             );
         }
-        written
+        written.map(drop)
+    }
+}
+
+/// Lets both streams of a task write to one place.
+struct SharedWriter<'a, W>(&'a RefCell<W>);
+
+impl<W: Write> Write for SharedWriter<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.borrow_mut().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.borrow_mut().flush()
     }
 }
 

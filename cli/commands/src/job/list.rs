@@ -7,7 +7,7 @@ use lote_api::inspect::JobDetails;
 use lote_api::jobs::{JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts};
 use lote_api::states::NamedState;
 use lote_api::views::JobStatus;
-use lote_client::options::{ClientOptions, client};
+use lote_client::options::{ClientOptions, client, is_for_a_person};
 use lote_client::{Client, code_of, part};
 use lote_jobs::follow::progress::batch_counts;
 use lote_shared::model::{JobState, Timestamp};
@@ -52,6 +52,9 @@ pub struct Filter {
     pub name: Option<String>,
     #[arg(skip)]
     pub standing: Vec<JobStatus>,
+    // Whether to ask for the overview of each job.
+    #[arg(skip)]
+    pub with_overview: bool,
 }
 
 impl Filter {
@@ -72,6 +75,9 @@ impl Filter {
     fn query(&self) -> String {
         let standing: Vec<&str> = self.standing.iter().map(|one| one.as_str()).collect();
         let mut query = format!("standing={}&mine={}", standing.join(","), self.mine);
+        if self.with_overview {
+            query.push_str("&overview=true");
+        }
         let since = self.since.map(|Since(at)| at.0.to_string());
         for (name, value) in [("owner", &self.owner), ("since", &since), ("name", &self.name)] {
             if let Some(value) = value {
@@ -109,7 +115,8 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     let client = client(&list.common)?;
     let in_sight = output::rows_in_sight().filter(|_| list.common.output == Output::Text);
     let most = list.limit.or(in_sight).unwrap_or(SHOWN_MAX);
-    let filter = Filter { standing: list.state.clone(), ..list.filter.clone() };
+    let with_overview = list.common.output == Output::Text && is_for_a_person();
+    let filter = Filter { standing: list.state.clone(), with_overview, ..list.filter.clone() };
     let (mut jobs, more) = newest(&client, &filter, most).await?;
     if list.common.output == Output::Json {
         let is_part = filter.is_something() || list.limit.is_some();
@@ -123,7 +130,13 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     let listed = jobs.len() as u64;
     // Hide retries, because the row of the original job includes them.
     jobs.retain(|job| !job.is_retry);
-    println!("{}", if jobs.is_empty() { "no jobs".to_owned() } else { table(&jobs) });
+    if jobs.is_empty() {
+        println!("no jobs");
+    } else if jobs.iter().any(|job| job.overview.is_some()) {
+        println!("{}", super::queue::table(&jobs));
+    } else {
+        println!("{}", table(&jobs));
+    }
     if more > 0 {
         let all = listed + more;
         let next = match all <= SHOWN_MAX as u64 {
@@ -212,7 +225,8 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
     jobs.retain(|job| !is_part || find(job).is_some());
     for job in &mut jobs {
-        let Some(JobSummary { counts: Some(counts), owner, queue, results_wait, .. }) = find(job) else {
+        let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) = find(job)
+        else {
             continue;
         };
         let (place, in_ms) = (queue.map(|queue| queue.place), queue.and_then(|queue| queue.in_ms));
@@ -222,6 +236,9 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
                 job[name] = value;
             }
         }
+        if *number > 0 {
+            job["number"] = json!(number);
+        }
         if *results_wait {
             job["resultsWait"] = json!(true);
         }
@@ -230,7 +247,7 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
     Ok(jobs)
 }
 
-/// Formats the job table. The columns `OWNER` and `QUEUE` appear only if some job has a value for them.
+/// Formats the table for pipes and `lote status`. The columns `OWNER` and `QUEUE` appear only if some job has a value for them.
 pub fn table(jobs: &[JobSummary]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
@@ -253,18 +270,21 @@ fn turn(QueuePosition { place, in_ms }: QueuePosition) -> String {
     }
 }
 
-/// A job as a row of [`COLUMNS`].
-fn row(job: &JobSummary) -> Vec<String> {
-    let state = match &job.waits_for {
+pub(super) fn state_words(job: &JobSummary) -> String {
+    match &job.waits_for {
         Some(other) => format!("waiting for {other}"),
         None => one_line(&job.words()),
-    };
+    }
+}
+
+/// A job as a row of [`COLUMNS`].
+fn row(job: &JobSummary) -> Vec<String> {
     // An ended job has no waiting tasks, although some of its tasks may never have run.
     let waiting = job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
     let created = json!(job.created);
     vec![
         one_line(&job.job),
-        state,
+        state_words(job),
         one_line(&job.pool),
         or_dash(waiting),
         or_dash(job.counts.map(|counts| counts.running)),

@@ -2,24 +2,24 @@
 
 pub mod cat;
 pub mod list;
+mod queue;
 pub mod retention;
 pub mod retry;
+pub mod set;
 pub mod several;
 pub mod signal;
 pub mod tasks;
 
 use crate::times;
-use anyhow::{bail, ensure};
-use lote_api::retry::Runs;
-use lote_client::jobs::runs;
+use anyhow::bail;
+use lote_client::jobs::{reference, runs};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, code_of, part};
+use lote_client::{Client, part};
 use lote_jobs::files::collect;
 use lote_jobs::folder::pull;
 use lote_jobs::follow::failures;
 use lote_jobs::follow::progress::wait_for_all;
-use lote_jobs::submit::{self, Submit, notify};
-use lote_terminal::duration::Seconds;
+use lote_jobs::submit::{self, Submit};
 use lote_terminal::output::{self, Column, cell};
 use serde_json::{Value, json};
 use several::JobAction;
@@ -39,14 +39,14 @@ pub enum Job {
     /// Show the state of a job, and why its tasks wait.
     #[command(visible_alias = "status", alias = "info")]
     Show {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
         #[command(flatten)]
         common: ClientOptions,
     },
     /// Follow jobs until their tasks are completed. Exits with 1 if one of them failed.
     Wait {
-        /// Ids of the jobs
+        /// Ids of the jobs, @NUMBER or @last
         #[arg(required = true)]
         job: Vec<String>,
         #[command(flatten)]
@@ -56,7 +56,7 @@ pub enum Job {
     Tasks(tasks::Tasks),
     /// Show why tasks failed, grouped by reason.
     Failures {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
         #[command(flatten)]
         common: ClientOptions,
@@ -71,34 +71,13 @@ pub enum Job {
     Cancel(several::Cancel),
     /// Send a signal to the running tasks of a job.
     Signal(signal::Signal),
-    /// Change a job's priority, limits and visibility.
-    Set {
-        /// Id of the job
-        job: String,
-        /// Priority, -1000 to 1000; higher runs first
-        #[arg(long, allow_negative_numbers = true)]
-        #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
-        priority: Option<i16>,
-        /// Most tasks that run at the same time
-        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
-        max_parallel: Option<u32>,
-        /// End the job and its tasks this long after it was created, e.g. 10m, 1h, 2d
-        #[arg(long)]
-        time_limit: Option<Seconds>,
-        /// Whether others may see the command, the output and the files
-        #[arg(long)]
-        share: Option<bool>,
-        /// Keep the job forever, regardless of `lote job retention`
-        #[arg(long)]
-        keep: Option<bool>,
-        #[command(flatten)]
-        common: ClientOptions,
-    },
+    /// Change a job's time limits, resources, priority and visibility.
+    Set(set::Set),
     /// Show or set how long jobs are kept after they end. By default they are kept forever.
     Retention(retention::Retention),
     /// List the files of a task.
     Files {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
         /// Id of the task; tasks of a range have their number
         #[arg(default_value = "1")]
@@ -108,7 +87,7 @@ pub enum Job {
     },
     /// Download files of a job's tasks; with several tasks, into a folder for each.
     Collect {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
         /// Files relative to the task's working directory, e.g. `out/*.png`
         #[arg(required = true)]
@@ -121,7 +100,7 @@ pub enum Job {
     },
     /// Bring back the files that a job wrote in a snapshot of your folder.
     Pull(pull::Pull),
-    /// Print the id of the newest job.
+    /// Print the id of the newest job of any user; `@last` names your own.
     Last {
         #[command(flatten)]
         common: ClientOptions,
@@ -139,7 +118,14 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
             Job::Submit(submit) => return submit::submit(*submit).await,
-            Job::Wait { job, common } => return wait_for_all(&client(&common)?, &job, common.output).await,
+            Job::Wait { job, common } => {
+                let client = client(&common)?;
+                let mut ids = Vec::new();
+                for word in &job {
+                    ids.push(reference::to_read(&client, word).await?);
+                }
+                return wait_for_all(&client, &ids, common.output).await;
+            }
             Job::List(list) => list::main(&list).await?,
             Job::Show { job, common } => crate::operate::inspect::show_job(job, common).await?,
             Job::Tasks(tasks) => tasks::main(&tasks).await?,
@@ -152,33 +138,13 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
             Job::Delete(jobs) => return several::main(JobAction::Delete, &jobs).await,
             Job::Hold(jobs) => return several::main(JobAction::Hold, &jobs).await,
             Job::Release(release) => return several::release(release).await,
-            Job::Set { job, priority, max_parallel, time_limit, share, keep, common } => {
-                let mut change = json!({});
-                if let Some(priority) = priority {
-                    change["priority"] = json!(priority);
-                }
-                if let Some(most) = max_parallel {
-                    change["maxParallelTasks"] = json!(most);
-                }
-                if let Some(Seconds(limit)) = time_limit {
-                    change["constraints"] = json!({ "maxWallClockTime": format!("PT{limit}S") });
-                }
-                for (member, wanted) in [("share", share), ("keep", keep)] {
-                    if let Some(wanted) = wanted {
-                        change[member] = json!(wanted);
-                    }
-                }
-                ensure!(
-                    change != json!({}),
-                    "nothing to change: give --priority, --max-parallel, --time-limit, --share or --keep"
-                );
-                set(&client(&common)?, &job, &change).await?;
-                output::say(common.output, &change, &format!("job {job} is changed"))?;
-            }
+            Job::Set(set) => set::main(&set).await?,
             Job::Retention(retention) => retention::main(&retention).await?,
             Job::Files { job, task, common } => files_of(&common, &job, &task).await?,
             Job::Collect { job, patterns, to, common } => {
-                collect::all(&client(&common)?, &job, &patterns, &to, None).await?;
+                let client = client(&common)?;
+                let job = reference::to_read(&client, &job).await?;
+                collect::all(&client, &job, &patterns, &to, None).await?;
             }
             Job::Last { common } => {
                 let name = last(&client(&common)?).await?;
@@ -189,35 +155,11 @@ pub fn main(command: Job) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Applies a change to a job, its retries and its resumed runs. For a run that has ended, only `share` and `keep` are changed.
-async fn set(client: &Client, job: &str, change: &Value) -> anyhow::Result<()> {
-    let Runs { retries, current, .. } = runs::of(client, job).await?;
-    let mut lasting = change.as_object().cloned().unwrap_or_default();
-    lasting.retain(|name, _| name == "share" || name == "keep");
-    for run in [job].into_iter().chain(retries.iter().map(String::as_str)) {
-        let path = format!("/jobs/{}", part(run));
-        match client.patch(&path, change).await {
-            Err(error) if code_of(&error) == "JobCompleted" && !retries.is_empty() && run != current => {
-                if !lasting.is_empty() {
-                    client.patch(&path, &json!(lasting)).await?;
-                }
-            }
-            changed => changed?,
-        }
-    }
-    Ok(())
-}
-
 /// The newest job, ignoring the notification jobs that `--notify` creates.
 async fn last(client: &Client) -> anyhow::Result<String> {
-    let notifies = |job: &Value| {
-        let items = job["metadata"].as_array().into_iter().flatten();
-        items.into_iter().any(|item| item["name"] == notify::METADATA)
-    };
     let (newest, _) = list::newest(client, &list::Filter::default(), LAST_AMONG).await?;
     for name in newest.into_iter().map(|job| job.job) {
-        let job = client.get(&format!("/jobs/{}", part(&name))).await;
-        if job.is_ok_and(|job| !notifies(&job)) {
+        if matches!(reference::is_notification(client, &name).await, Ok(false)) {
             return Ok(name);
         }
     }
@@ -226,7 +168,8 @@ async fn last(client: &Client) -> anyhow::Result<String> {
 
 async fn files_of(common: &ClientOptions, job: &str, task: &str) -> anyhow::Result<()> {
     let client = client(common)?;
-    let job = runs::of_task(&client, job, task).await?;
+    let job = reference::to_read(&client, job).await?;
+    let job = runs::of_task(&client, &job, task).await?;
     let path = format!("/jobs/{}/tasks/{}/files?recursive=true", part(&job), part(task));
     let found = client.list(&path, usize::MAX).await?;
     let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();

@@ -1,14 +1,17 @@
 //! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its files. The coordinator creates the retry;
 //! the CLI sends the changed files and a voucher (a local worker's confirmation of the caller's identity).
 
+use super::set::NewSize;
 use anyhow::ensure;
 use lote_api::retry::{Retried, Retry as Request, Which};
+use lote_client::jobs::reference;
 use lote_client::jobs::retry::{plan, run};
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, hints, part};
 use lote_jobs::files::sent::{Changes, Collected};
 use lote_jobs::{files, follow};
 use lote_shared::typed::numbers::Numbers;
+use lote_terminal::duration::Seconds;
 use lote_terminal::output;
 use serde_json::json;
 use std::process::ExitCode;
@@ -18,7 +21,7 @@ const CHOSEN_MAX: u64 = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub struct Retry {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     job: String,
     /// Make a job of its own with this id [default: the retry is a part of the job, and is also known as JOB-retry-1]
     #[arg(long)]
@@ -29,6 +32,11 @@ pub struct Retry {
     /// These tasks, whether they failed or succeeded: numbers as in `10-20,25`, or ids
     #[arg(long, value_name = "TASKS", conflicts_with = "group")]
     tasks: Option<String>,
+    /// New time limit of each task, e.g. 10m, 1h, 2d
+    #[arg(long, alias = "task-time-limit", value_name = "TIME")]
+    time_limit: Option<Seconds>,
+    #[command(flatten)]
+    size: NewSize,
     /// Run the tasks as your user, although another user submitted them with --here
     #[arg(long)]
     as_me: bool,
@@ -40,14 +48,23 @@ pub struct Retry {
 }
 
 pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
-    let (client, name, output) = (client(&retry.common)?, &retry.job, retry.common.output);
+    let client = client(&retry.common)?;
+    let name = &reference::exact(&client, &retry.job).await?;
+    let output = retry.common.output;
+
     let which = match (&retry.tasks, retry.group) {
         (Some(wanted), _) => Which::Tasks(ids(wanted)?),
         (None, Some(group)) => Which::Group(group),
         (None, None) => Which::Failed,
     };
-    let request =
-        Request { job: name.clone(), which, id: retry.id.clone(), as_me: retry.as_me, ..Request::default() };
+    let request = Request {
+        job: name.clone(),
+        which,
+        id: retry.id.clone(),
+        as_me: retry.as_me,
+        needs: retry.size.with_time_limit(retry.time_limit),
+        ..Request::default()
+    };
     let plan = plan(&client, &request).await?;
     if plan.tasks == 0 {
         output::say(output, &json!({ "job": name, "tasks": 0 }), &format!("no task of {name} failed"))?;

@@ -5,6 +5,7 @@ use anyhow::{Context, bail};
 use futures::{StreamExt, stream};
 use lote_api::jobs::{JobSummary, RELEASE_RESTORED_PATH, ReleasedJobs, SHOWN_MAX};
 use lote_api::views::JobStatus;
+use lote_client::jobs::reference;
 use lote_client::jobs::runs::Latest;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, part, refused};
@@ -19,7 +20,7 @@ const OPEN: [JobStatus; 4] = [JobStatus::Running, JobStatus::Waiting, JobStatus:
 
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     #[arg(required_unless_present_any = ["all", "mine"])]
     job: Option<String>,
     /// Only these tasks of the job, by number or id; or more jobs
@@ -36,7 +37,7 @@ pub struct Cancel {
 
 #[derive(Debug, clap::Args)]
 pub struct Jobs {
-    /// Ids of the jobs
+    /// Ids of the jobs, @NUMBER or @last
     #[arg(required = true)]
     job: Vec<String>,
     #[command(flatten)]
@@ -45,7 +46,7 @@ pub struct Jobs {
 
 #[derive(Debug, clap::Args)]
 pub struct Release {
-    /// Ids of the jobs
+    /// Ids of the jobs, @NUMBER or @last
     #[arg(required_unless_present = "restored")]
     job: Vec<String>,
     /// Release all jobs and results that are held since `lote restore`; for operators
@@ -135,8 +136,10 @@ pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
         }
         return Ok(code);
     };
+
+    let job = &reference::exact(&client, job).await?;
     let Some(first) = cancel.tasks.first() else { return one(&client, output, JobAction::Cancel, job).await };
-    if is_task(&client, job, first).await? {
+    if !first.starts_with('@') && is_task(&client, job, first).await? {
         return tasks(&client, output, job, &cancel.tasks).await;
     }
     let jobs: Vec<String> = [job].into_iter().chain(&cancel.tasks).cloned().collect();
@@ -159,7 +162,7 @@ pub async fn release(Release { job, restored, common }: Release) -> anyhow::Resu
 pub async fn main(deed: JobAction, jobs: &Jobs) -> anyhow::Result<ExitCode> {
     let client = client(&jobs.common)?;
     match jobs.job.as_slice() {
-        [job] => one(&client, jobs.common.output, deed, job).await,
+        [job] => one(&client, jobs.common.output, deed, &reference::exact(&client, job).await?).await,
         several => each(&client, jobs.common.output, deed, several).await,
     }
 }
@@ -172,13 +175,18 @@ async fn one(client: &Client, output: Output, deed: JobAction, job: &str) -> any
 
 /// Applies the action to each job, and continues after a failure.
 async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String]) -> anyhow::Result<ExitCode> {
-    let calls = stream::iter(jobs).map(|job| async move { (job, deed.apply(client, job).await) });
+    let calls = stream::iter(jobs).map(|word| async move {
+        match reference::exact(client, word).await {
+            Ok(job) => (job.clone(), deed.apply(client, &job).await),
+            Err(error) => (word.clone(), Err(error)),
+        }
+    });
     let mut answers = calls.buffered(CALLS_AT_ONCE);
     let (mut done, mut code) = (Vec::new(), ExitCode::SUCCESS);
     while let Some((job, answer)) = answers.next().await {
         match answer {
             Ok(outcome) => {
-                done.push(job);
+                done.push(job.clone());
                 if output == Output::Text {
                     println!("job {job} {outcome}");
                 }

@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::running;
+use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::options::{ClientOptions, client};
 use lote_shared::model::{SignalTarget, TaskState};
@@ -11,7 +12,7 @@ use serde_json::json;
 
 #[derive(Debug, clap::Args)]
 pub struct Signal {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     job: String,
     /// Name or number of the signal, e.g. USR1
     #[arg(value_parser = parse)]
@@ -29,6 +30,7 @@ pub struct Signal {
 pub async fn main(options: &Signal) -> anyhow::Result<()> {
     let Signal { job: id, signal, task: named, common, .. } = options;
     let client = client(common)?;
+    let id = &reference::exact(&client, id).await?;
     let query = JobFilter { ids: vec![id.clone()], ..JobFilter::default() }.with(TaskDetail::Open);
     let job = client.jobs_once_started(query, |_, _| true).await?.into_jobs().next();
     let job = job.with_context(|| format!("there is no job `{id}`; `lote job list` shows the jobs"))?;

@@ -5,8 +5,9 @@ use crate::{spreadsheet, times};
 use lote_api::states::NamedState;
 use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::Client;
+use lote_client::jobs::reference;
 use lote_client::jobs::runs::{self, Latest, by_number};
-use lote_client::options::{ClientOptions, client};
+use lote_client::options::{ClientOptions, client, plain_failure, plain_sentence};
 use lote_shared::model::{JobState, TaskState};
 use lote_terminal::output::{self, Column, Output, cell};
 use serde_json::{Value, json};
@@ -45,7 +46,7 @@ impl Which {
 
 #[derive(Debug, clap::Args)]
 pub struct Tasks {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     job: String,
     /// Only tasks in this state.
     #[arg(long, value_enum)]
@@ -70,13 +71,14 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
         Some(Which::Failed) => "?$filter=executionInfo/result eq 'failure'",
     };
     let client = client(&tasks.common)?;
-    let mut found = Latest::of(&client, &tasks.job).await?.tasks(&client, filter, SHOWN_MAX).await?;
+    let job = reference::to_read(&client, &tasks.job).await?;
+    let mut found = Latest::of(&client, &job).await?.tasks(&client, filter, SHOWN_MAX).await?;
     if tasks.common.output == Output::Json {
         output::say(Output::Json, &json!({ "tasks": found }), "")?;
     } else {
         found.sort_by(|one, other| by_number(&cell(&one["id"]), &cell(&other["id"])));
         let machines = machines_of(&client, &found).await;
-        let has_ended = runs::of(&client, &tasks.job).await?.state == JobState::Completed;
+        let has_ended = runs::of(&client, &job).await?.state == JobState::Completed;
         let (columns, rows) = table(&found, &machines, has_ended);
         let text = if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
         println!("{text}");
@@ -92,10 +94,11 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
         value.map(|value| value.to_string()).unwrap_or_default()
     }
     let client = client(&tasks.common)?;
-    let mut rows = runs::rows(&client, &tasks.job).await?;
+    let job = reference::to_read(&client, &tasks.job).await?;
+    let mut rows = runs::rows(&client, &job).await?;
     if rows.iter().any(|row| row.awaits_usage) && !rows.iter().any(|row| row.status.is_open()) {
         tokio::time::sleep(USAGE_WITHIN).await;
-        rows = runs::rows(&client, &tasks.job).await?;
+        rows = runs::rows(&client, &job).await?;
     }
     rows.retain(|row| tasks.state.is_none_or(|wanted| wanted.includes(row.status)));
     let cells = |row: TaskRow| {
@@ -133,8 +136,13 @@ fn table(
 ) -> (Vec<Column<'static>>, Vec<Vec<String>>) {
     // The column EXIT already shows a failure by exit code.
     let why = |task: &Value| {
-        let code = task["executionInfo"]["failureInfo"]["code"].as_str().unwrap_or_default();
-        if code == "FailureExitCode" { String::new() } else { code.to_owned() }
+        let failure = &task["executionInfo"]["failureInfo"];
+        let code = failure["code"].as_str().unwrap_or_default();
+        if code == "FailureExitCode" {
+            String::new()
+        } else {
+            plain_failure(code, failure["message"].as_str().unwrap_or_default())
+        }
     };
     let have_why = tasks.iter().any(|task| !why(task).is_empty());
     // The display name of a task from a list is its input.
@@ -144,7 +152,7 @@ fn table(
         let state = task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
         let status = TaskStatus::of(state, info["result"] == "failure", job_has_ended);
         let node = cell(&task["nodeInfo"]["nodeId"]);
-        let machine = machines.get(&node).unwrap_or(&node).clone();
+        let machine = plain_sentence(machines.get(&node).unwrap_or(&node));
         // A requeued task still has the start time of its previous attempt.
         let has_begun = task["state"] != "active" && !info["startTime"].is_null();
         let time = |text: String| if has_begun { text } else { "-".to_owned() };

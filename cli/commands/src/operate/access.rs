@@ -2,6 +2,7 @@
 
 use lote_api::accounts::{AccessTokenRequest, AccessTokenSummary, AccessTokens, NewAccessToken};
 use lote_api::states::RightsKind;
+use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
 use lote_terminal::duration::Seconds;
@@ -46,7 +47,12 @@ pub enum Token {
 
 pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
     match command {
-        Token::Issue { name, read_only, job, expires, common } => {
+        Token::Issue { name, read_only, mut job, expires, common } => {
+            let client = client(&common)?;
+            if let Some(job) = &mut job {
+                *job = reference::exact(&client, job).await?;
+            }
+
             let rights = match (&job, read_only) {
                 (Some(_), _) => RightsKind::Job,
                 (None, true) => RightsKind::Read,
@@ -57,7 +63,7 @@ pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
             let seconds = days.is_none().then_some(expires.0);
             let wanted = AccessTokenRequest { name, rights: rights.into(), job, days, seconds };
 
-            let answer = client(&common)?.post("/lote/access", &json!(wanted)).await?;
+            let answer = client.post("/lote/access", &json!(wanted)).await?;
             let made: NewAccessToken = serde_json::from_slice(&answer)?;
             output::say(common.output, &json!(made), &made.token)?;
         }

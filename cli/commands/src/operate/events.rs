@@ -2,7 +2,8 @@
 
 use lote_api::events::{AuditEntry, AuditLog, DiagnosticEvent, EventPage};
 use lote_api::states::AgentKind;
-use lote_client::options::{ClientOptions, client};
+use lote_client::jobs::reference;
+use lote_client::options::{ClientOptions, client, plain_failure, plain_sentence};
 use lote_client::{Client, is_passing};
 use lote_terminal::output::{Output, one_line, or_dash};
 use serde::Deserialize;
@@ -40,9 +41,12 @@ pub struct Arguments {
     common: ClientOptions,
 }
 
-pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
+pub fn main(mut arguments: Arguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         let client = client(&arguments.common)?;
+        if let Some(job) = &mut arguments.job {
+            *job = reference::to_read(&client, job).await?;
+        }
         if arguments.audit {
             return audit(&client, &arguments).await;
         }
@@ -149,13 +153,13 @@ fn line(event: &DiagnosticEvent) -> String {
         format!("{} {name:<18} {}/{} attempt {}", event.time, task.job_id, task.id, task.system_task_version);
 
     if let Some(node) = &task.node_info.node_id {
-        line.push_str(&format!(" on {node}"));
+        line.push_str(&format!(" on {}", plain_sentence(node)));
     }
     if let Some(code) = task.execution_info.exit_code {
         line.push_str(&format!(", exit code {code}"));
     }
     if let Some(Some(failure)) = &task.execution_info.scheduling_error {
-        line.push_str(&format!(", {}", failure.code));
+        line.push_str(&format!(", {}", plain_failure(&failure.code, &failure.message)));
     }
     one_line(&line)
 }

@@ -5,10 +5,11 @@ use lote_api::inspect::{JobDetails, TaskDetails};
 use lote_api::jobs::JobSummary;
 use lote_api::measured::{JobUse, MachineUse};
 use lote_api::nodes::{ActorGroup, NodeDetails, NodeSummary, PoolDetails};
+use lote_api::overview::{self, JobOverview};
 use lote_api::tasks::TaskStatus;
-use lote_client::jobs::{details, runs};
-use lote_client::options::ClientOptions;
-use lote_client::{Client, part};
+use lote_client::jobs::{details, reference, runs};
+use lote_client::options::{ClientOptions, is_for_a_person, plain_sentence};
+use lote_client::{Client, code_of, part, refused};
 use lote_terminal::output::{Output, one_line, or_dash, plain, say, table};
 use serde::Deserialize;
 use serde_json::Value;
@@ -34,12 +35,12 @@ pub struct Arguments {
 enum Subject {
     /// Show what the tasks of a job wait for, and which will never start.
     Job {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
     },
     /// Show why a task waits, or how each of its attempts ended.
     Task {
-        /// Id of the job
+        /// Id of the job, @NUMBER or @last
         job: String,
         /// Id of the task
         task: String,
@@ -70,13 +71,16 @@ async fn show(arguments: Arguments) -> anyhow::Result<()> {
     let client = Client::of(&arguments.data_dir)?;
     let output = arguments.output;
     match &arguments.subject {
-        Subject::Job { job } => print_job(&client, job, output).await,
-        Subject::Task { job, task } => print_task(&client, job, task, output).await,
+        Subject::Job { job } => print_job(&client, &reference::to_read(&client, job).await?, output).await,
+        Subject::Task { job, task } => {
+            print_task(&client, &reference::to_read(&client, job).await?, task, output).await
+        }
         Subject::Pool { pool } => {
             let answer = inspect(&client, &format!("pools/{pool}")).await?;
             say(output, &answer, &of_pool(&PoolDetails::deserialize(&answer)?))
         }
         Subject::Node { pool, node } => {
+            let node = super::node::id_of(&client, pool, node).await?;
             let answer = inspect(&client, &format!("nodes/{pool}/{node}")).await?;
             say(output, &answer, &of_node(&NodeDetails::deserialize(&answer)?))
         }
@@ -96,14 +100,24 @@ async fn usage(client: &Client, batch_path: &str) -> Value {
 async fn print_job(client: &Client, id: &str, output: Output) -> anyhow::Result<()> {
     let mut answer = inspect(client, &format!("jobs/{id}")).await?;
     let used = usage(client, &format!("/jobs/{}", part(id))).await;
+    let overview: Option<JobOverview> = match client.fetch(&overview::path(&part(id))).await {
+        Err(error) if refused::NO_ROUTE.contains(&code_of(&error)) => None,
+        found => Some(found?),
+    };
     if output == Output::Json {
         answer["use"] = used;
+        answer["overview"] = serde_json::to_value(overview)?;
         return lote_client::options::show(&answer);
     }
 
     let mut job = JobDetails::deserialize(&answer)?;
     let active_in_run = add_retries(client, id, &mut job).await?;
-    println!("{}", of_job(&job, active_in_run, JobUse::deserialize(&used).ok()));
+    let mut lines = match &overview {
+        Some(overview) if is_for_a_person() => job_for_terminal(&job, overview, active_in_run),
+        _ => [job_counts(&job), waiting_tasks(&job, active_in_run)].concat(),
+    };
+    lines.extend(job_notes(&job, JobUse::deserialize(&used).ok()));
+    println!("{}", lines.join("\n"));
     Ok(())
 }
 
@@ -157,31 +171,70 @@ fn table_or(none: &str, headings: &[&str], rows: impl Iterator<Item = Vec<String
     if rows.is_empty() { none.to_owned() } else { table(headings, &rows) }
 }
 
-fn of_job(job: &JobDetails, active_in_run: u64, used: Option<JobUse>) -> String {
+fn state_words(job: &JobDetails) -> String {
+    one_line(&job.with_retries.as_ref().map_or_else(|| job.state.to_string(), JobSummary::words))
+}
+
+fn task_counts(job: &JobDetails) -> [(&'static str, u64); 4] {
     let has_ended = job.with_retries.as_ref().is_some_and(|whole| whole.ended.is_some());
-    let state = job.with_retries.as_ref().map_or_else(|| job.state.to_string(), JobSummary::words);
     let active = if has_ended { TaskStatus::NotRun } else { TaskStatus::Waiting };
-    let mut lines = aligned(&[
+    [
+        (active.word(), job.counts.active),
+        ("running", job.counts.running),
+        (TaskStatus::Done.word(), job.counts.succeeded),
+        ("failed", job.counts.failed),
+    ]
+}
+
+fn job_for_terminal(job: &JobDetails, overview: &JobOverview, active_in_run: u64) -> Vec<String> {
+    let mut pairs = vec![("job", format!("@{} ({})", job.number, job.job))];
+    pairs.extend(overview.name.clone().filter(|name| *name != job.job).map(|name| ("name", name)));
+    pairs.extend(job.with_retries.as_ref().and_then(|whole| Some(("owner", whole.owner.clone()?))));
+    pairs.push(("state", state_words(job)));
+
+    let counts = task_counts(job).into_iter().filter(|(_, count)| *count > 0);
+    if counts.clone().map(|(_, count)| count).sum::<u64>() > 1 {
+        let counts: Vec<String> = counts.map(|(word, count)| format!("{count} {word}")).collect();
+        pairs.push(("tasks", counts.join(", ")));
+    }
+    pairs.extend([("pool", job.pool.clone()), ("priority", job.priority.to_string())]);
+    pairs.extend(overview.facts());
+
+    let mut lines: Vec<String> = aligned(&pairs).iter().map(|line| one_line(line)).collect();
+    if active_in_run > 0 {
+        lines.extend(waiting_tasks(job, active_in_run));
+    }
+    lines
+}
+
+fn job_counts(job: &JobDetails) -> Vec<String> {
+    let mut pairs = vec![
         ("job", one_line(&job.job)),
-        ("state", one_line(&state)),
+        ("state", state_words(job)),
         ("pool", one_line(&job.pool)),
         ("priority", job.priority.to_string()),
-        (active.word(), job.counts.active.to_string()),
-        ("running", job.counts.running.to_string()),
-        (TaskStatus::Done.word(), job.counts.succeeded.to_string()),
-        ("failed", job.counts.failed.to_string()),
-    ]);
-    lines.push(String::new());
+    ];
+    pairs.extend(task_counts(job).map(|(word, count)| (word, count.to_string())));
+    aligned(&pairs)
+}
+
+fn waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
+    let mut lines = vec![String::new()];
     let given = active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
     let rows = job
         .waiting
         .iter()
-        .map(|one| vec![one.tasks.to_string(), one_line(&one.example), one_line(&one.because)]);
+        .map(|one| vec![one.tasks.to_string(), one_line(&one.example), plain_sentence(&one.because)]);
     let none = if given > 0 { "no other task waits" } else { "no task waits" };
     lines.push(table_or(none, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
     if given > 0 {
         lines.push(format!("{given} more are with their nodes, which will start them"));
     }
+    lines
+}
+
+fn job_notes(job: &JobDetails, used: Option<JobUse>) -> Vec<String> {
+    let mut lines = Vec::new();
     lines.extend(used.filter(|used| used.measured > 0).map(|used| used.to_string()));
     lines.extend(job.turn.clone());
     lines
@@ -191,7 +244,7 @@ fn of_job(job: &JobDetails, active_in_run: u64, used: Option<JobUse>) -> String 
             lines.push(one_line(&format!("{} waits for ever: {why}", waiting.example)));
         }
     }
-    lines.join("\n")
+    lines
 }
 
 fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) -> String {
@@ -203,12 +256,14 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
         ("since", one_line(&task.state_changed)),
         ("slots", task.required_slots.to_string()),
     ]);
+    let waits_because = task.waits_because.as_deref().map(plain_sentence);
+    let failure = task.failure.as_deref().map(plain_sentence);
     let optional = [
         ("name", command.display_name.as_deref()),
         ("command", command.command_line.as_deref()),
-        ("waits because", task.waits_because.as_deref()),
+        ("waits because", waits_because.as_deref()),
         ("waits for ever", task.waits_for_ever.as_deref()),
-        ("failed with", task.failure.as_deref()),
+        ("failed with", failure.as_deref()),
     ];
     lines
         .extend(optional.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))));
@@ -219,7 +274,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
         lines.push(table_or(
             "no node of the pool is known to hold any of it",
             &["NODE THAT HOLDS OF IT", "BYTES"],
-            input.held_by.iter().map(|held| vec![one_line(&held.node), held.bytes.to_string()]),
+            input.held_by.iter().map(|held| vec![plain_sentence(&held.node), held.bytes.to_string()]),
         ));
     }
     lines.push(String::new());
@@ -227,7 +282,7 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
     let attempts = task.attempts.into_iter().map(|one| {
         vec![
             one.attempt.to_string(),
-            one_line(&one.node),
+            plain_sentence(&one.node),
             or_dash(one.started),
             or_dash(one.ended),
             or_dash(one.exit_code),
@@ -245,7 +300,8 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
 
 /// Describes the failures of a pool's nodes, one on each line.
 pub fn failures(pool: &PoolDetails) -> Vec<String> {
-    let line = |node: &NodeSummary| Some(one_line(&format!("{}: {}", node.node, node.failure.as_ref()?)));
+    let line =
+        |node: &NodeSummary| Some(plain_sentence(&format!("{}: {}", node.node, node.failure.as_ref()?)));
     let mut failed = pool.nodes.iter().filter_map(line);
     let mut lines: Vec<String> = failed.by_ref().take(FAILURES_SHOWN).collect();
 
@@ -282,7 +338,7 @@ fn of_pool(pool: &PoolDetails) -> String {
         ["NODE", "STATE", "HOST", "SCHEDULING", "TAKES TASKS", "SLOTS", "RUNNING", "NOT STARTED", "ENDING"];
     let rows = pool.nodes.iter().map(|node| {
         vec![
-            one_line(&node.node),
+            plain_sentence(&node.node),
             one_line(node.state.as_str()),
             or_dash(node.host.as_ref()),
             one_line(node.scheduling.as_str()),
@@ -313,7 +369,7 @@ fn of_group(group: &ActorGroup) -> Vec<String> {
 
 fn of_node(node: &NodeDetails) -> String {
     let mut lines = aligned(&[
-        ("node", one_line(&node.node)),
+        ("node", plain_sentence(&node.node)),
         ("pool", one_line(&node.pool)),
         ("host", or_dash(node.host.as_ref())),
         ("peer", or_dash(node.peer.as_ref())),
@@ -324,7 +380,7 @@ fn of_node(node: &NodeDetails) -> String {
         ("slots", node.slots.to_string()),
         ("tasks run", node.tasks_run.to_string()),
     ]);
-    lines.extend(node.failure.as_deref().map(one_line));
+    lines.extend(node.failure.as_deref().map(plain_sentence));
     for error in node.errors.iter().filter(|error| Some(*error) != node.failure.as_ref()) {
         lines.push(format!("error: {}", one_line(error)));
     }

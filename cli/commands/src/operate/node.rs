@@ -2,7 +2,8 @@
 
 use crate::operate::inspect;
 use lote_api::nodes::PoolDetails;
-use lote_client::options::{ClientOptions, client};
+use lote_api::wording;
+use lote_client::options::{ClientOptions, client, plain_sentence};
 use lote_client::{Client, code_of, part};
 use lote_terminal::output::{self, Column, Output, cell, one_line, or_dash, say};
 use serde_json::{Value, json};
@@ -96,9 +97,10 @@ pub fn main(command: Node) -> anyhow::Result<ExitCode> {
         match command {
             Node::List { pool, common } => list(&common, &pool).await?,
             Node::Cat { one, file } => {
-                let path =
-                    format!("/pools/{}/nodes/{}/files/{}", part(&one.pool), part(&one.node), part(&file));
-                client(&one.common)?.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
+                let client = client(&one.common)?;
+                let node = id_of(&client, &one.pool, &one.node).await?;
+                let path = format!("/pools/{}/nodes/{}/files/{}", part(&one.pool), part(&node), part(&file));
+                client.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
             }
             Node::Disable(ending) => end(&ending, "disable", "gets no tasks").await?,
             Node::Enable(one) => change(&one, &json!({ "change": "enable" }), "gets tasks again").await?,
@@ -122,13 +124,25 @@ async fn end(ending: &Ending, what: &str, text: &str) -> anyhow::Result<()> {
 }
 
 async fn change(one: &One, body: &Value, text: &str) -> anyhow::Result<()> {
-    let path = format!("/lote/nodes/{}/{}", part(&one.pool), part(&one.node));
-    match client(&one.common)?.post(&path, body).await {
+    let client = client(&one.common)?;
+    let node = id_of(&client, &one.pool, &one.node).await?;
+    let path = format!("/lote/nodes/{}/{}", part(&one.pool), part(&node));
+    match client.post(&path, body).await {
         // The node is already in the requested state.
         Err(error) if code_of(&error) == "NodeAlreadyInTargetSchedulingState" => {}
         changed => drop(changed?),
     }
     say(one.common.output, body, &format!("{} {text}", one.node))
+}
+
+/// Returns the id of a node, given that id or the short name that a terminal shows.
+pub async fn id_of(client: &Client, pool: &str, name: &str) -> anyhow::Result<String> {
+    if !name.starts_with("node-") {
+        return Ok(name.to_owned());
+    }
+    let nodes = client.list(&format!("/pools/{}/nodes?$select=id", part(pool)), usize::MAX).await?;
+    let found = nodes.iter().map(|node| cell(&node["id"])).find(|id| wording::node(id) == name);
+    Ok(found.unwrap_or_else(|| name.to_owned()))
 }
 
 /// Maps the nodes of a pool to their machines; empty if the lookup fails.
@@ -158,7 +172,7 @@ async fn list(common: &ClientOptions, pool: &str) -> anyhow::Result<()> {
         let machine = machines.get(&id).cloned().unwrap_or_else(|| cell(&node["ipAddress"]));
         let [state, running, run] =
             ["state", "runningTasksCount", "totalTasksRun"].map(|name| cell(&node[name]));
-        vec![id, state, machine, running, run, kind.to_owned()]
+        vec![plain_sentence(&id), state, machine, running, run, kind.to_owned()]
     };
     let columns = [
         Column::Name("NODE"),

@@ -6,6 +6,7 @@ use crate::operate::node::Tasks;
 use anyhow::{Context, bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use lote_api::azure_pool::{self, machine};
+use lote_api::wording;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, data_dir, hints, part};
 use lote_jobs::local_pool::{HERE, cores_here, of_machine};
@@ -338,12 +339,13 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
         format!("{} of {}", pool[format!("current{kind}Nodes")], pool[format!("target{kind}Nodes")])
     };
     let row = |pool: &Value| {
+        let size = cell(&pool["vmSize"]);
         vec![
             cell(&pool["id"]),
             cell(&pool["state"]),
             of(pool, "Dedicated"),
             of(pool, "LowPriority"),
-            cell(&pool["vmSize"]),
+            lote_client::options::reworded(wording::size(&size), size),
             match pool["vmSize"] == WHOLE_MACHINE {
                 true => "by cores".to_owned(),
                 false => cell(&pool["taskSlotsPerNode"]),

@@ -7,6 +7,7 @@
 use super::{is_own, sent, shown};
 use anyhow::{Context, bail, ensure};
 use lote_api::folder::{Results, TaskResult, deleted_results_path, results_path};
+use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client};
 use lote_client::refused::NO_ROUTE;
 use lote_client::{Client, code_of, part, status_of};
@@ -28,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
 pub struct Pull {
-    /// Id of the job; for a deleted job also its number
+    /// Id of the job, @NUMBER or @last; the job may be deleted
     job: String,
     /// Write all stored results into this folder instead, also those that have come back already
     #[arg(long, value_name = "FOLDER")]
@@ -54,6 +55,7 @@ struct RunResults {
 pub async fn main(Pull { job, to, restore, discard, common }: &Pull) -> anyhow::Result<()> {
     let client = client(common)?;
     let named = RunResults::of_any_job(&client, job).await?;
+    let job = &named.id.clone();
     ensure!(
         !named.listed.runs.is_empty(),
         "the folder of job `{job}` did not come along; `lote job collect` fetches files from tasks' own folders"
@@ -163,7 +165,19 @@ impl RunResults {
         Ok(RunResults { id: id.to_owned(), path, listed })
     }
 
-    async fn of_any_job(client: &Client, id: &str) -> anyhow::Result<RunResults> {
+    async fn of_any_job(client: &Client, word: &str) -> anyhow::Result<RunResults> {
+        let id = &match reference::exact(client, word).await {
+            Ok(id) => id,
+            // A deleted job's results keep its number.
+            Err(error) => {
+                let Ok(number) = word.trim_start_matches('@').parse::<u32>() else { return Err(error) };
+                let number = number.to_string();
+                return RunResults::list(client, &number, deleted_results_path(&number))
+                    .await
+                    .map_err(|_| error);
+            }
+        };
+
         match RunResults::list(client, id, results_path(&part(id))).await {
             Err(error) if code_of(&error) == "JobNotFound" => {
                 let of_deleted_job = RunResults::list(client, id, deleted_results_path(&part(id))).await;

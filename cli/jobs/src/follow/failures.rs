@@ -1,8 +1,9 @@
 //! Shows why tasks failed, with their last output. The cluster groups equal failures.
 
 use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
+use lote_client::jobs::reference;
 use lote_client::jobs::runs::Latest;
-use lote_client::options::{ClientOptions, client};
+use lote_client::options::{ClientOptions, client, plain_failure};
 use lote_client::{Client, code_of, part};
 use lote_terminal::output::{self, cell, one_line, table};
 use serde_json::{Value, json};
@@ -100,7 +101,7 @@ fn row(group: &FailureSummary) -> Vec<String> {
         group.group.to_string(),
         one_line(&tasks),
         ended(group.exit_code, &group.code),
-        one_line(&group.code),
+        plain_failure(&group.code, &group.said),
         one_line(&group.said),
     ]
 }
@@ -132,7 +133,9 @@ pub async fn json(client: &Client, job: &str, groups: &[FailureSummary]) -> anyh
 
 /// Runs `lote job failures`.
 pub async fn show(common: &ClientOptions, job: &str) -> anyhow::Result<()> {
-    let groups = groups(&client(common)?, job).await?;
+    let client = client(common)?;
+    let job = &reference::to_read(&client, job).await?;
+    let groups = groups(&client, job).await?;
     output::list(common.output, "groups", &groups, &HEADINGS, row)?;
     if !groups.is_empty() && common.output == output::Output::Text {
         println!("`lote job retry {job} --group N` runs those of one again");
@@ -150,7 +153,7 @@ mod tests {
         let group = json!({ "group": 2, "count": 9, "exitCode": 137, "code": "FailureExitCode", "said": "", "tasks": ["3", "7"] });
         assert!(text(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
         let late = json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
-        assert_eq!(row(&read(late))[3..5], ["137", "TaskEnded"]);
+        assert_eq!(row(&read(late))[3], "137");
         let listed = json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
         assert_eq!(row(&read(listed))[2], "2 (broken.txt)");
         let never = json!({ "group": 1, "count": 1, "code": "CommandProgramNotFound", "said": "there is no `x`", "tasks": ["1"] });

@@ -6,6 +6,7 @@ use actix_http::ws::Message;
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
+use lote_client::jobs::reference;
 use lote_client::socket::{Received, Receiver, Sender, next_of};
 use lote_client::{Client, part, refused};
 use std::io;
@@ -42,7 +43,7 @@ impl FromStr for Ports {
 
 #[derive(Debug, clap::Args)]
 pub struct Forward {
-    /// Id of the job
+    /// Id of the job, @NUMBER or @last
     job: String,
     /// Port on the task's machine, or LOCAL:REMOTE, e.g. `9000:8888`
     #[arg(value_name = "[HERE:]PORT")]
@@ -61,6 +62,7 @@ pub struct Forward {
 pub async fn main(forward: &Forward) -> anyhow::Result<()> {
     let Forward { job, ports: Ports { here, there }, task, .. } = forward;
     let client = Client::of(&forward.data_dir)?;
+    let job = &reference::exact(&client, job).await?;
     let path = format!("/lote/jobs/{}/tasks/{}/ports/{there}", part(job), part(task));
     if forward.stdio {
         let mut typed = typed();

@@ -33,6 +33,7 @@ use crate::{folder, follow, local_time};
 use after::After;
 use anyhow::{bail, ensure};
 use batch::SlurmSettings;
+use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::{Client, code_of, hints, secret_arguments};
 use lote_shared::clock;
@@ -212,6 +213,7 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
 
     let begun = clock::wall();
     let client = client(&submit.common)?;
+    submit.resolve_jobs(&client).await?;
     let (id, count) = make(&client, &submit).await?;
     if submit.wait {
         sent::Collected::remember(&client, &id, &submit.collect);
@@ -303,6 +305,19 @@ impl Submit {
             Some(batch) => Some(&batch.order.name),
             None => self.name.as_deref().or_else(|| self.script.as_ref()?.job_name.as_deref()),
         }
+    }
+
+    /// Replaces `@17` and `@last` in the options that name an existing job.
+    async fn resolve_jobs(&mut self, client: &Client) -> anyhow::Result<()> {
+        for after in &mut self.after {
+            after.id = reference::exact(client, &after.id).await?;
+        }
+        if self.resume
+            && let Some(id) = &mut self.id
+        {
+            *id = reference::exact(client, id).await?;
+        }
+        Ok(())
     }
 
     /// Reads standard input if it is the script or the command's input. First re-executes the program if the arguments contain a secret.

@@ -1,5 +1,6 @@
 //! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
+use lote_api::needs::GpuRequest;
 use lote_shared::model::{Demand, HostChoice, Resources};
 pub use lote_shared::typed::Memory;
 use std::str::FromStr;
@@ -31,12 +32,13 @@ impl FromStr for Gpus {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Gpus, String> {
-        let (of_type, count) =
-            text.rsplit_once(':').map_or((None, text), |(name, count)| (Some(name), count));
-        let count = count.parse().ok().filter(|count| *count > 0 && of_type != Some(""));
-        let count = count
-            .ok_or_else(|| format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))?;
-        Ok(Gpus { count, of_type: of_type.map(str::to_owned) })
+        let GpuRequest { count, of_type } = text.parse()?;
+        if count == 0 {
+            return Err(format!(
+                "`{text}` is no number of GPUs; leave the option out for a job without them"
+            ));
+        }
+        Ok(Gpus { count, of_type })
     }
 }
 

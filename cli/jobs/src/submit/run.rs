@@ -30,6 +30,7 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
 
     let begun = clock::wall();
     let client = client(&submit.common)?;
+    submit.resolve_jobs(&client).await?;
     let task = match attend(&client, &mut submit, |_| {}).await? {
         ControlFlow::Continue(task) => task,
         ControlFlow::Break(code) => return Ok(code),

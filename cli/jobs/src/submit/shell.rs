@@ -7,6 +7,7 @@ use crate::shell::{Leaving, TASK, stay};
 use anyhow::ensure;
 use lote_client::Client;
 use lote_client::interrupts::Interrupts;
+use lote_client::jobs::reference;
 use lote_client::options::client;
 use lote_shared::model::{Terminal, TerminalSize};
 use lote_terminal::tty::LocalTerminal;
@@ -33,6 +34,7 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     LocalTerminal::look()?;
     let client = client(&submit.common)?;
     if let Some(job) = attach {
+        let job = reference::exact(&client, &job).await?;
         follow::task::started(&client, &job, TASK).await?;
         return stay(&client, &job, false, Leaving::KeepsJob, &mut Interrupts::listen()?).await;
     }
@@ -46,6 +48,7 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
         submit.command = ["/bin/sh", "-c", START, "lote", &folder].map(str::to_owned).into();
     }
     submit.take_input()?;
+    submit.resolve_jobs(&client).await?;
     open(&client, &mut submit, |_| {}).await
 }
 

@@ -3,7 +3,6 @@
 use super::super::words::{Kind, count, counted};
 use super::super::{Console, PageRequest, inputs};
 use super::Walk;
-use lote_coordinator::api::native::inspect::node_name;
 use lote_coordinator::state::TaskRecord;
 use lote_shared::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};
 use lote_shared::words::duration;
@@ -64,8 +63,7 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
     console.api.engine.read(|cluster| {
         for run in latest {
             let Some(task) = cluster.task(run.task) else { continue };
-            let host = cluster.node(run.node).and_then(|node| cluster.host(node.host));
-            let host = host.map_or_else(|| node_name(cluster, run.node), |host| host.name.clone());
+            let host = crate::words::machine(cluster, run.node);
             machines.entry(host).or_default().push((run, task.id.clone()));
         }
     });

@@ -100,10 +100,12 @@ impl LaunchBatch {
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
             }
-            if let Some(resized) = &one.resized
-                && let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut())
-            {
-                *order = std::mem::take(order).with_size_of(resized);
+            if let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut()) {
+                // The time limit and the size may have changed since the task was stored.
+                order.time_limit_s = one.wall_clock_ms.map(|ms| ms.div_ceil(1_000));
+                if let Some(resized) = &one.resized {
+                    *order = std::mem::take(order).with_size_of(resized);
+                }
             }
             let own = std::mem::replace(&mut spec.assignment, one.assignment);
             if let (Some(assignment), Some(own)) = (&mut spec.assignment, own) {

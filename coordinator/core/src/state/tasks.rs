@@ -160,6 +160,12 @@ impl Cluster {
             task.version = version;
             task.constraints = now;
         });
+
+        let limit_ms = |limit: Span| limit.as_limit_ms().unwrap_or(u64::MAX);
+        if node.is_none() && limit_ms(max_wall_clock) > limit_ms(before.max_wall_clock) {
+            self.restart_waiting(step, job);
+        }
+
         if let Some(node) = node {
             if now.max_wall_clock != before.max_wall_clock {
                 // A multi-node task's wall clock started with its coordination command, so subtract the time already used.

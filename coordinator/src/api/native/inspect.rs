@@ -124,7 +124,7 @@ pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
 }
 
 /// The name of a node's machine, or the node's own name if the node is gone.
-pub(super) fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
+pub fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
     let host = cluster.node(node).and_then(|node| cluster.host(node.host));
     host.map_or_else(|| node_name(cluster, node), |host| host.name.clone())
 }

@@ -2,7 +2,7 @@
 //!
 //! The console's job list and `lote status` also use this module.
 
-use super::{refuse, turn};
+use super::{overview, queue, refuse, turn};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
@@ -78,6 +78,7 @@ pub fn shown(cluster: &Cluster, job: &JobRecord) -> JobSummary {
         created: Some(job.created.to_string()),
         ended: job.ended.map(|ended| ended.to_string()),
         queue: None,
+        overview: None,
     }
 }
 
@@ -164,6 +165,8 @@ struct JobsQuery {
     since: u64,
     /// Part of the id or of the display name, ignoring case.
     name: String,
+    /// Whether to add the overview of each job, which is read from disk.
+    overview: bool,
 }
 
 /// Selects the jobs of a list.
@@ -188,12 +191,10 @@ impl Filter {
         Ok(Filter { standing, owner, since: Timestamp(wanted.since), name: wanted.name.to_lowercase() })
     }
 
-    fn passes(&self, cluster: &Cluster, job: &JobRecord) -> bool {
+    fn passes(&self, cluster: &Cluster, caller: &Caller, job: &JobRecord) -> bool {
         let is_named = || {
-            let shown = job.spec.display_name.as_deref();
-            [Some(job.id.as_str()), shown]
+            [job.id.as_str(), queue::name_for(cluster, caller, job)]
                 .into_iter()
-                .flatten()
                 .any(|name| name.to_lowercase().contains(&self.name))
         };
         job.created >= self.since
@@ -213,11 +214,24 @@ async fn list(caller: Caller, wanted: web::Query<JobsQuery>, api: web::Data<Batc
         return refuse(&error.into());
     }
     let most = wanted.most.unwrap_or(SHOWN_MAX);
-    HttpResponse::Ok().json(listed(&api.engine, caller.account, &filter, most).await)
+    let mut list = listed(&api.engine, &caller, &filter, most).await;
+
+    if wanted.overview {
+        for job in &mut list.jobs {
+            match overview::of_job(&api.engine, &caller, JobKey(job.number)) {
+                Ok(overview) => job.overview = Some(Box::new(overview)),
+                Err(error) if error.code == Code::JobNotFound => {}
+                Err(error) => return refuse(&error),
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    HttpResponse::Ok().json(list)
 }
 
-async fn listed(engine: &Engine, account: AccountId, filter: &Filter, most: usize) -> NewestJobs {
-    let passes = |cluster: &Cluster, job: &JobRecord| filter.passes(cluster, job);
+async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) -> NewestJobs {
+    let account = caller.account;
+    let passes = |cluster: &Cluster, job: &JobRecord| filter.passes(cluster, caller, job);
     let most = most.min(SHOWN_MAX);
     let (found, next) = find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
     let more = match next {

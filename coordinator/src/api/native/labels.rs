@@ -1,6 +1,6 @@
 //! `/lote/jobs/{job}/label`: changes an option that Slurm's commands keep with a job. `…/script`: returns the job's script.
 
-use super::refuse;
+use super::{needs, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, access, lookup};
 use crate::auth::rights::Right;
@@ -8,7 +8,6 @@ use crate::state::{Action, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::labels::{Label, path, script_path};
-use lote_shared::model::Demand;
 use lote_shared::spec::slurm::{Order, priority_of_nice};
 use lote_shared::spec::{JobPatch, JobSpec};
 use std::borrow::Cow;
@@ -42,7 +41,9 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
             cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?.spec.clone(),
         )
     })?;
-    let patch = Box::new(patch(&spec, label)?);
+    let Some(patch) = patch(&spec, label.clone())?.map(Box::new) else {
+        return needs::resize(api, account, job, |_| vec![label.clone()]).await.map(drop);
+    };
     let who = api.engine.read(|cluster| caller.who(cluster));
     access::check_job(&who, &access::AccessProperties::of(&spec), patch.priority, false)?;
     api.engine
@@ -51,11 +52,12 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
     Ok(())
 }
 
-fn patch(spec: &JobSpec, label: Label) -> Result<JobPatch, Error> {
+/// Returns `None` for a label that changes the job's size.
+fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
     let resources = spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
     let mut order = spec.slurm_order().map_or_else(|| Order::of_other_job(resources), Cow::into_owned);
-    let (mut display_name, mut priority, before) = (None, None, order.clone());
-    let nodes = order.nodes.max(1);
+    let mut display_name = None;
+    let mut priority = None;
     match label {
         Label::Comment(text) => order.comment = text,
         Label::Account(text) => order.account = text,
@@ -68,35 +70,13 @@ fn patch(spec: &JobSpec, label: Label) -> Result<JobPatch, Error> {
             order.rare.get_or_insert_default().nice = nice;
             priority = Some(priority_of_nice(nice));
         }
-        Label::MemoryPerNode(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (Some(mib), None),
-        Label::MemoryPerCpu(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (None, Some(mib)),
-        Label::CpusPerNode(cpus) => {
-            order.cpus = cpus.saturating_mul(nodes);
-            order.cpus_per_task = order.cpus_per_task.map(|each| each.min(cpus));
-        }
-        Label::CpusPerTask(cpus) => {
-            let tasks = order.ntasks.unwrap_or(nodes).div_ceil(nodes);
-            (order.cpus, order.cpus_per_task) =
-                (cpus.saturating_mul(tasks).saturating_mul(nodes), Some(cpus));
-        }
+        Label::MemoryPerNode(_)
+        | Label::MemoryPerCpu(_)
+        | Label::CpusPerNode(_)
+        | Label::CpusPerTask(_)
+        | Label::Gpus(_) => return Ok(None),
     }
-    let is_resized = before.clone().with_size_of(&order) != before;
-    let request = is_resized.then(|| resize(spec, &mut order)).transpose()?;
-    Ok(JobPatch { display_name, priority, request, ..spec.patch_of_order(order) })
-}
-
-/// Recomputes the job's resource demand from its changed Slurm options.
-fn resize(spec: &JobSpec, order: &mut Order) -> Result<Box<Demand>, Error> {
-    let mut demand = spec.request.clone().filter(|_| spec.slurm.is_some()).ok_or_else(|| {
-        Error::new(Code::OperationInvalidForCurrentState)
-            .because("This job cannot change its size; submit it again.")
-    })?;
-    let resources = &mut demand.resources;
-    resources.cores = (order.cpus / order.nodes.max(1)).max(1);
-    let of_cores = order.mem_per_cpu_mib.map(|mib| mib.saturating_mul(resources.cores.into()));
-    resources.memory_mib = order.mem_per_node_mib.or(of_cores).unwrap_or(resources.memory_mib);
-    order.rare.get_or_insert_default().is_resized = true;
-    Ok(demand)
+    Ok(Some(JobPatch { display_name, priority, ..spec.patch_of_order(order) }))
 }
 
 async fn script(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {

@@ -101,7 +101,7 @@ fn run_ms(task: &TaskRecord) -> u64 {
 }
 
 /// Sums the usage of a job's ended tasks. Reads from disk.
-fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
+pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
     let (mut used, tasks) = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
         let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);

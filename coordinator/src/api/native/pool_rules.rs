@@ -13,6 +13,7 @@ use lote_api::pools::{PATH, PoolView};
 use lote_shared::model::{PoolId, PoolKey, Span};
 use lote_shared::spec::PoolRulesPatch;
 use lote_shared::words::duration;
+use std::cell::OnceCell;
 
 /// Registers the routes; call this before any catch-all service is registered.
 pub fn service(config: &mut web::ServiceConfig) {
@@ -56,8 +57,13 @@ async fn set(
 }
 
 /// Says why only an operator may give a task the time limit `limit`: the limit would exceed the pool's maximum, or the task would then
-/// delay a reservation or a drain. `None` if everyone may.
-pub fn needs_an_operator(cluster: &Cluster, task: &TaskRecord, limit: Span) -> Option<String> {
+/// delay a reservation or a drain. `None` if everyone may. `forecast` keeps the plan between calls.
+pub fn needs_an_operator(
+    cluster: &Cluster,
+    task: &TaskRecord,
+    limit: Span,
+    forecast: &OnceCell<Forecast>,
+) -> Option<String> {
     let (old_ms, new_ms) =
         (task.constraints.max_wall_clock.as_limit_ms()?, limit.as_limit_ms().unwrap_or(u64::MAX));
     let job = cluster.job(task.job).filter(|_| new_ms > old_ms)?;
@@ -65,9 +71,12 @@ pub fn needs_an_operator(cluster: &Cluster, task: &TaskRecord, limit: Span) -> O
     if let Some(max_ms) = rules.exceeded_by(limit) {
         return Some(format!("pool `{}` allows a time limit of at most {}", job.spec.pool, duration(max_ms)));
     }
+
+    // A task that is on no machine delays nothing.
+    task.last_node?;
     let now = clock::wall();
     let end = task.running_since().unwrap_or(now).plus_ms(new_ms);
-    let forecast = Forecast::of(cluster, now);
+    let forecast = forecast.get_or_init(|| Forecast::of(cluster, now));
     let reserved = forecast.reservations().iter().filter(|reservation| reservation.job != job.key);
     let reserved = reserved
         .flat_map(|reservation| reservation.hosts.iter().map(|host| (*host, reservation.needed_from)));

@@ -128,9 +128,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     let metadata = job.spec.metadata.iter().filter(|_| may_read);
     let order = job.spec.slurm_order();
     let counts = cluster.task_counts(job);
-    // Use the first task's time limit: all tasks of one submission have the same limit.
-    let limit = cluster.first_task(job.key).and_then(|task| cluster.task(task));
-    let limit = limit.and_then(|task| task.constraints.max_wall_clock.as_limit_ms());
+
     JobView {
         number: job.key.0.into(),
         id: job.id.to_string(),
@@ -146,7 +144,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         cores: resources.cores,
         memory_mib: resources.memory_mib,
         gpus: resources.gpus,
-        time_limit_ms: limit,
+        time_limit_ms: super::overview::time_limit_ms(cluster, job),
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),
         is_behind: false,
@@ -171,7 +169,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
 
 /// Returns the job name that the caller may see. A caller without read access gets the id instead, except for a Slurm job, whose id
 /// contains the name anyway.
-fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
+pub(super) fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
     let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
     cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
 }

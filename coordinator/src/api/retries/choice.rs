@@ -26,6 +26,8 @@ pub(super) enum Wanted<'a> {
     Asked(&'a Which),
     /// Selects the tasks of this run (the job's latest) that were skipped because a dependency failed.
     Skipped(&'a JobRecord),
+    /// Selects every task, even one that still runs.
+    All,
 }
 
 /// A task that runs again.
@@ -181,6 +183,7 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
         let never_ran = task.state() != TaskState::Completed && is_over(cluster, task);
         match wanted {
             Wanted::Asked(Which::Group(group)) => cluster.failure_group_in(job.key, task) == Some(*group),
+            Wanted::All => true,
             Wanted::Asked(_) => has_failed(task) || never_ran,
             Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
             Wanted::Skipped(run) => {

@@ -4,8 +4,8 @@ use super::Retrier;
 use super::choice::{Choice, Piece, Wanted};
 use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::native::people;
 use crate::api::native::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
+use crate::api::native::{needs, people};
 use crate::state::command::{TaskAdd, TaskArray};
 use crate::state::{ClusterVersion, JobRecord};
 use lote_shared::model::{
@@ -46,6 +46,14 @@ impl<'a> Copier<'a> {
             ..(*self.old.spec).clone()
         };
         spec.others.set("enableAt", Value::Null);
+
+        let labels = needs::labels(&request.needs, &spec);
+        if let Some(patch) =
+            api.engine.read(|cluster| needs::size_patch(cluster, self.old.account, &spec, &labels))?
+        {
+            spec = spec.patched(&patch);
+        }
+
         // If tasks run as the caller, no other person may own the job, because an owner can start the job's tasks.
         let runs_as = person.filter(|_| !self.choice.people.is_empty());
         let runs_as =
@@ -103,7 +111,7 @@ impl<'a> Copier<'a> {
                 }
                 .for_spec()
             }
-            Wanted::Asked(_) => {
+            Wanted::Asked(_) | Wanted::All => {
                 let each = self
                     .old
                     .spec
@@ -173,7 +181,7 @@ impl<'a> Copier<'a> {
         let mut task = TaskAdd {
             spec,
             slots,
-            max_wall_clock: limits.max_wall_clock,
+            max_wall_clock: needs::time_limit(&request.needs).unwrap_or(limits.max_wall_clock),
             retention: limits.retention,
             max_retry_count: Some(limits.max_retry_count),
             ties: ties.unwrap_or_default(),

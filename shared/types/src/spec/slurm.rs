@@ -100,7 +100,7 @@ pub struct RareOptions {
     pub export: Option<String>,
     pub nice: i32,
     pub mail: Option<mail::Mail>,
-    /// Whether the job's cores or memory have changed since its tasks were stored.
+    /// Whether the job's cores, memory or GPUs have changed since its tasks were stored.
     pub is_resized: bool,
 }
 
@@ -139,11 +139,26 @@ impl Order {
         .with_size_of(self)
     }
 
-    /// Copies the requested cores and memory from `other`.
+    /// Copies the requested cores, memory and GPUs from `other`.
     #[must_use]
-    pub fn with_size_of(self, other: &Order) -> Order {
+    pub fn with_size_of(mut self, other: &Order) -> Order {
+        self.set_gpus(other.gpus);
         let Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, .. } = *other;
         Order { cpus, cpus_per_task, mem_per_node_mib, mem_per_cpu_mib, ..self }
+    }
+
+    /// Sets the GPUs on each machine, and drops the options from which another number followed.
+    pub fn set_gpus(&mut self, gpus: Option<u32>) {
+        if gpus == self.gpus {
+            return;
+        }
+        self.gpus = gpus;
+        self.gpus_asked = None;
+        if let Some(rare) = &mut self.rare {
+            rare.gpus_per_node = None;
+            rare.gpus_per_task = None;
+            rare.ntasks_per_gpu = None;
+        }
     }
 
     pub fn rare(&self) -> &RareOptions {

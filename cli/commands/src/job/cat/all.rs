@@ -60,9 +60,9 @@ async fn short_output(client: &Client, cat: &Cat, row: &TaskRow) -> Option<Vec<u
     if row.run_ms.is_none() || row.is_redirected {
         return None;
     }
-    let (mut bytes, mut length) = (vec![0; AHEAD_BYTES], 0);
-    let path = Source { cat, run: &row.run, task: &row.id }.file_path();
-    client.get_after(&path, &mut length, &mut bytes.as_mut_slice()).await.ok()?;
+    let mut bytes = vec![0; AHEAD_BYTES];
+    let source = Source { cat, run: &row.run, task: &row.id };
+    let length = source.copy(client, &mut bytes.as_mut_slice()).await.ok()?;
     bytes.truncate(length as usize);
     Some(bytes)
 }

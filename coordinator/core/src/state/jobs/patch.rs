@@ -4,13 +4,14 @@ use super::auto_pools::check_auto_pool_patch;
 use super::retention;
 use crate::state::cluster::Cluster;
 use crate::state::command::Condition;
+use crate::state::keys;
 use crate::state::people;
 use crate::state::records::TaskPlace;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
-use lote_types::model::{AllTasksAction, JobId, JobKey, JobState, TaskKey};
+use lote_types::model::{AllTasksAction, Demand, JobId, JobKey, JobState, TaskKey};
 use lote_types::spec::JobPatch;
 use std::sync::Arc;
 
@@ -19,6 +20,11 @@ fn applies_after_the_end(patch: &JobPatch) -> bool {
     let Some(others) = &patch.others else { return false };
     let is_alone = *patch == JobPatch { others: Some(others.clone()), ..JobPatch::default() };
     is_alone && others.members().keys().all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
+}
+
+fn grows(before: &Demand, after: &Demand) -> bool {
+    let has_other_type = after.gpu_type.is_some() && after.gpu_type != before.gpu_type;
+    has_other_type || !after.resources.fit_in(&before.resources)
 }
 
 impl Cluster {
@@ -70,6 +76,11 @@ impl Cluster {
                     .because("only a job that has not started can ask for other resources"));
             }
             spec.request = Some(self.read_request(request)?);
+
+            let before = self.job(key).and_then(|job| job.spec.request.clone()).unwrap_or_default();
+            if grows(&before, request) {
+                self.restart_waiting(step, key);
+            }
         }
         if let Some(name) = &patch.display_name {
             self.rename_job(key, name);
@@ -102,6 +113,16 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
+    /// Restarts the waiting time of a job that has grown. Otherwise a small job could become overdue, and then take a large job's room.
+    pub(in crate::state) fn restart_waiting(&mut self, step: &mut Step, key: JobKey) {
+        if self.version() >= ClusterVersion::V12
+            && let Some(job) = self.jobs.get_mut(&key)
+        {
+            step.put(keys::ready_since(job.record.account, key), job.ready_since.insert(step.now));
+            step.jobs.insert(key);
+        }
+    }
+
     pub(super) fn store_job(&mut self, step: &mut Step, key: JobKey, change: JobChange) {
         if let Some(job) = self.jobs.get_mut(&key) {
             job.store(step, change);
@@ -124,6 +145,46 @@ impl Cluster {
             if step.spend() {
                 self.recall_task(step, task);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::command::Action;
+    use crate::state::testing::*;
+    use lote_types::model::{Resources, Span, TaskId};
+
+    #[test]
+    fn only_a_job_that_grows_waits_anew() {
+        let cores = |cores| {
+            let demand =
+                Demand { resources: Resources { cores, ..Resources::default() }, ..Demand::default() };
+            let patch = Box::new(JobPatch { request: Some(Box::new(demand)), ..JobPatch::default() });
+            Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch }
+        };
+        let time = |seconds| Action::TaskPut {
+            job: job_id("j"),
+            task: TaskId::of_number(1),
+            condition: Condition::default(),
+            max_wall_clock: Span::from_secs(seconds),
+            retention: Span::UNLIMITED,
+            max_retry_count: None,
+        };
+
+        let mut w = World::new();
+        w.pool("p", 1, 1);
+        w.job_with(job_spec("j", "p"));
+        w.task("j", "1");
+        let since = |w: &World| w.cluster.jobs.get(&w.job_record("j").key).unwrap().waiting_since();
+
+        for (change, restarts) in [(cores(4), true), (cores(2), false), (time(60), false), (time(90), true)] {
+            let before = since(&w);
+            w.pass_ms(1_000);
+            w.ok(change);
+            assert_eq!(since(&w) > before, restarts);
+            assert_eq!(w.reload().digest(), w.cluster.digest());
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::api::batch::lookup;
 use crate::api::batch::requests::job as requests;
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::JobView;
+use crate::api::native::needs;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::api::versions;
 use crate::state::{Action, Cluster};
@@ -128,6 +129,9 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
 async fn change(call: &Call<'_>, patch: JobPatch) -> Result<Answer, Error> {
     // A patch cannot give a job an auto pool.
     check_job(&call.who, &call.subject, patch.priority, false)?;
+    if let Some(pool) = &patch.pool {
+        needs::check_move(&call.api.engine, &call.who, call.account, &named(call)?, pool).await?;
+    }
     let (job, condition, patch) = (named(call)?, call.condition()?, Box::new(patch));
     let outcome = call.propose(Action::JobPatch { job, condition, patch }).await?;
     Ok(written(&outcome, call.address.clone()))

@@ -10,6 +10,7 @@ use crate::api::batch::lookup;
 use crate::api::batch::requests::task::{self as requests};
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::{TaskView, TaskWithSpec};
+use crate::api::native::needs::only_for_operators;
 use crate::api::native::pool_rules::needs_an_operator;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::auth::rights::{Right, may};
@@ -19,6 +20,7 @@ use crate::state::{Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, 
 use lote_shared::model::{Attempt, TaskId, Usage};
 use lote_shared::protocol::codec;
 use lote_shared::spec::TaskSpec;
+use std::cell::OnceCell;
 
 const FIELDS: [Field; 10] = [
     field("id", Kind::Text, Operators::OrderedAndPrefix),
@@ -273,11 +275,10 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
     if !may(&call.who, Right::Operate, None, false) {
         let why = call.api.engine.read(|cluster| {
             let task = cluster.task_by_id(cluster.job_by_id(call.account, &job)?.key, &task)?;
-            needs_an_operator(cluster, task, max_wall_clock)
+            needs_an_operator(cluster, task, max_wall_clock, &OnceCell::new())
         });
         if let Some(why) = why {
-            let why = format!("Only an operator can raise the time limit of task `{task}` that far: {why}.");
-            return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+            return Err(only_for_operators(&task, &why));
         }
     }
     let action = Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };

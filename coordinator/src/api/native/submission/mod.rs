@@ -176,7 +176,7 @@ fn check_image(
 }
 
 /// Warns a new job's owner if no machine or limit allows the requested resources, or if the requested GPU type is ignored.
-fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
+pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
     let Some((job, demand)) = cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
     else {
         return Vec::new();

@@ -15,6 +15,7 @@ use lote_shared::protocol::folder::FOLDER_PROTOCOL;
 use lote_shared::protocol::results::RESULTS_PROTOCOL;
 use lote_shared::spec::folder::{Awaited, Snapshot};
 use lote_shared::spec::process::Process;
+use lote_shared::spec::slurm::Order;
 use lote_shared::spec::slurm::mail::Event;
 use lote_shared::spec::{JobSpec, TaskSpec};
 use lote_shared::typed::lists::{Entry, fill_plain};
@@ -278,6 +279,13 @@ fn owned_job(
     Ok((job, task))
 }
 
+/// The ends of a job that its notification reports. `mails_about` is set if the notification is Slurm's mail.
+pub(crate) fn notified_end(mails_about: Option<&Order>) -> JobEnd {
+    let mail = mails_about.and_then(|order| order.rare().mail.as_ref());
+    let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
+    if is_for_failures { JobEnd::Failed } else { JobEnd::Any }
+}
+
 /// Builds the job that reports on the end of the job `about`.
 fn notification_job(
     submission: &Submission,
@@ -287,9 +295,7 @@ fn notification_job(
     person: Option<&Person>,
 ) -> Result<WholeJob, Error> {
     let own = notification_submission(submission, wanted);
-    let mail = own.process.mails_about.as_ref().and_then(|order| order.rare().mail.as_ref());
-    let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
-    let end = if is_for_failures { JobEnd::Failed } else { JobEnd::Any };
+    let end = notified_end(own.process.mails_about.as_deref());
 
     let (mut spec, mut task) = owned_job(&own, who, person)?;
 

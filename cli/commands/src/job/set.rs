@@ -1,0 +1,180 @@
+//! `lote job set`: changes a job that has been submitted.
+
+use anyhow::{Context, ensure};
+use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};
+use lote_api::retry::Runs;
+use lote_client::jobs::{change_needs, reference, runs};
+use lote_client::options::{ClientOptions, client};
+use lote_client::{Client, code_of, part};
+use lote_shared::model::Timestamp;
+use lote_shared::typed::Memory;
+use lote_shared::{clock, words};
+use lote_terminal::duration::Seconds;
+use lote_terminal::output;
+use serde_json::{Map, Value, json};
+
+#[derive(Debug, clap::Args)]
+pub struct Set {
+    /// Id of the job, @NUMBER or @last
+    job: String,
+    /// Time limit of each waiting or running task, counted from its start, e.g. 10m, 1h, 2d
+    #[arg(long, value_name = "TIME")]
+    task_time_limit: Option<Seconds>,
+    #[command(flatten)]
+    size: NewSize,
+    /// Priority, -1000 to 1000; higher runs first
+    #[arg(long, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
+    priority: Option<i16>,
+    /// Most tasks that run at the same time
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i32::MAX as i64))]
+    max_parallel: Option<u32>,
+    /// End the whole job this long after it was created; time in the queue counts
+    #[arg(long)]
+    time_limit: Option<Seconds>,
+    /// Whether others may see the command, the output and the files
+    #[arg(long)]
+    share: Option<bool>,
+    /// Keep the job forever, regardless of `lote job retention`
+    #[arg(long)]
+    keep: Option<bool>,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+// The resources that a waiting job or a retry can change.
+#[derive(Debug, clap::Args)]
+pub(super) struct NewSize {
+    /// New number of cores for each task
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    cores: Option<u32>,
+    /// New memory for each task, e.g. 4G or 500M
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<Memory>,
+    /// New GPUs for each task, e.g. 0, 2, or a100:2 for a type
+    #[arg(long, value_name = "[TYPE:]N")]
+    gpus: Option<GpuRequest>,
+}
+
+impl NewSize {
+    pub fn with_time_limit(&self, limit: Option<Seconds>) -> TaskNeeds {
+        TaskNeeds {
+            time_limit_s: limit.map(|Seconds(seconds)| seconds),
+            cores: self.cores,
+            memory_mib: self.memory.map(Memory::mib),
+            gpus: self.gpus.clone(),
+        }
+    }
+}
+
+impl Set {
+    /// The changes that the Batch API takes.
+    fn patch(&self) -> Map<String, Value> {
+        let constraints =
+            self.time_limit.map(|Seconds(limit)| json!({ "maxWallClockTime": format!("PT{limit}S") }));
+        let members = [
+            ("priority", self.priority.map(Value::from)),
+            ("maxParallelTasks", self.max_parallel.map(Value::from)),
+            ("constraints", constraints),
+            ("share", self.share.map(Value::from)),
+            ("keep", self.keep.map(Value::from)),
+        ];
+        members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    }
+}
+
+pub async fn main(set: &Set) -> anyhow::Result<()> {
+    let patch = set.patch();
+    let needs = set.size.with_time_limit(set.task_time_limit);
+    ensure!(
+        !patch.is_empty() || !needs.is_empty(),
+        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, --cores, --memory, --gpus, --share or --keep"
+    );
+
+    let client = client(&set.common)?;
+    let job = reference::exact(&client, &set.job).await?;
+    let runs = runs::of(&client, &job).await?;
+    let mut notes = Vec::new();
+    if let Some(limit) = set.time_limit {
+        notes.extend(check_deadline(&client, &job, &runs, limit).await?);
+    }
+
+    let mut changed = json!(patch);
+    if !needs.is_empty() {
+        changed["needs"] = json!(needs);
+        notes.extend(
+            change_needs(&client, &job, &NeedsChange { needs, ..NeedsChange::default() }).await?.warnings,
+        );
+    }
+    if !patch.is_empty() {
+        patch_runs(&client, &job, &runs, &patch).await?;
+    }
+
+    output::say(set.common.output, &changed, &format!("job {job} is changed"))?;
+    for note in notes {
+        eprintln!("lote: {}", output::one_line(&note));
+    }
+    Ok(())
+}
+
+fn run_ids<'a>(job: &'a str, runs: &'a Runs) -> impl Iterator<Item = &'a str> {
+    [job].into_iter().chain(runs.retries.iter().map(String::as_str))
+}
+
+/// Refuses a `--time-limit` that would end a run at once. Otherwise returns a note on what the limit means.
+async fn check_deadline(
+    client: &Client,
+    job: &str,
+    runs: &Runs,
+    limit: Seconds,
+) -> anyhow::Result<Option<String>> {
+    const OTHER_OPTION: &str = "--task-time-limit sets the limit of each task";
+
+    // The oldest open run ends first.
+    for run in run_ids(job, runs) {
+        let found = client.get(&format!("/jobs/{}", part(run))).await?;
+        if found["state"] == "completed" {
+            continue;
+        }
+
+        let created = found["creationTime"].as_str().and_then(Timestamp::parse);
+        let age_ms = clock::wall().since_ms(created.context("reading when the job was created")?);
+        let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
+        ensure!(
+            left_ms > 0,
+            "--time-limit counts from the job's creation, {} ago, so {limit} has already passed; {OTHER_OPTION}",
+            words::duration(age_ms)
+        );
+        let left = words::duration(left_ms);
+        return Ok(Some(format!(
+            "the whole job ends in {left}, {limit} after its creation, even if it still waits; {OTHER_OPTION}"
+        )));
+    }
+    Ok(None)
+}
+
+/// Patches a job, its retries and its resumed runs. For a run that has ended, only `share` and `keep` are changed.
+async fn patch_runs(
+    client: &Client,
+    job: &str,
+    runs: &Runs,
+    patch: &Map<String, Value>,
+) -> anyhow::Result<()> {
+    let mut lasting = patch.clone();
+    lasting.retain(|name, _| name == "share" || name == "keep");
+
+    for run in run_ids(job, runs) {
+        let path = format!("/jobs/{}", part(run));
+        match client.patch(&path, &json!(patch)).await {
+            Err(error)
+                if code_of(&error) == "JobCompleted" && !runs.retries.is_empty() && run != runs.current =>
+            {
+                if !lasting.is_empty() {
+                    client.patch(&path, &json!(lasting)).await?;
+                }
+            }
+            changed => changed?,
+        }
+    }
+    Ok(())
+}

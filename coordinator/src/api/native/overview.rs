@@ -1,0 +1,182 @@
+//! `/lote/jobs/{job}/overview`: a job's name, command, machines and run time, for the queue, `lote job show` and the console.
+
+use super::{inspect, queue, refuse};
+use crate::api::batch::errors::{Code, Error};
+use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
+use crate::auth::rights::Right;
+use crate::clock;
+use crate::engine::Engine;
+use crate::state::{Cluster, JobRecord, TaskRecord};
+use actix_web::http::Method;
+use actix_web::{HttpResponse, web};
+use lote_api::overview::{JobOverview, path};
+use lote_api::wording;
+use lote_shared::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_shared::spec::TaskSpec;
+use std::collections::BTreeSet;
+
+/// Maximum length of a command, in characters.
+const COMMAND_MAX: usize = 2_000;
+/// A run's start is taken from this many of its first tasks, so that a large job costs no more than a small one.
+const FIRST_TASKS: usize = 16;
+/// Maximum number of tasks on nodes, or of failed tasks, that are examined.
+const EXAMINED_MAX: usize = 1_000;
+
+/// Registers the route; call this before registering any catch-all route.
+pub fn service(config: &mut web::ServiceConfig) {
+    config.page(For::May(Right::See), Method::GET, &path("{job}"), get);
+}
+
+async fn get(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+    let key = api.engine.read(|cluster| lookup::job_key(cluster, caller.account, &job));
+    match key.and_then(|key| of_job(&api.engine, &caller, key)) {
+        Ok(overview) => HttpResponse::Ok().json(overview),
+        Err(error) => refuse(&error),
+    }
+}
+
+/// Describes a job as far as the caller may see it. Reads one task's spec from disk.
+pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOverview, Error> {
+    let (mut overview, readable_task) = engine.read(|cluster| {
+        let job = cluster.job(key).ok_or(Code::JobNotFound)?;
+        let mut overview = public_facts(cluster, job, clock::wall());
+        overview.name = name(cluster, caller, job).map(str::to_owned);
+        if !caller.may_read(cluster, job.id.as_str()) {
+            return Ok::<_, Error>((overview, None));
+        }
+
+        if let Some(task) = last_failed(cluster, job) {
+            overview.exit_code = task.exit_code;
+            overview.last_error = error_of(cluster, job, task);
+        }
+        Ok((overview, first_tasks(cluster, key).next().map(|task| task.key)))
+    })?;
+
+    if let Some(task) = readable_task
+        && let Some(spec) = engine.task_spec(caller.account, task)?
+    {
+        overview.command = Some(command(&spec));
+        overview.folder = spec.process.and_then(|process| process.folder);
+    }
+    Ok(overview)
+}
+
+/// The job's name or id; `None` for an id such as `job-9fe937c9`, which tells a person nothing.
+pub fn name<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> Option<&'a str> {
+    let name = queue::name_for(cluster, caller, job);
+    let is_random = |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if name.strip_prefix("job-").is_some_and(is_random) { None } else { Some(name) }
+}
+
+fn command(spec: &TaskSpec) -> String {
+    let order = spec.process.as_ref().and_then(|process| process.slurm.as_ref());
+    let whole =
+        order.map(|order| &order.command).filter(|text| !text.is_empty()).unwrap_or(&spec.command_line);
+    match whole.char_indices().nth(COMMAND_MAX) {
+        Some((end, _)) => format!("{}…", &whole[..end]),
+        None => whole.clone(),
+    }
+}
+
+fn public_facts(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOverview {
+    let run = cluster.current_run(job);
+    let mut overview = JobOverview {
+        resources: run.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default(),
+        time_limit_ms: time_limit_ms(cluster, job),
+        machines: machines(cluster, run),
+        ..JobOverview::default()
+    };
+
+    match only_task(cluster, job) {
+        None => {
+            overview.run_ms =
+                cluster.runs(job.key).filter_map(|run| run_ms(cluster, run, now)).reduce(u64::saturating_add)
+        }
+        Some(task) if task.state() == TaskState::Completed => {
+            overview.run_ms = task.ended.zip(task.started).map(|(end, start)| end.since_ms(start));
+            overview.exit_code = task.exit_code;
+        }
+        Some(task) => {
+            overview.run_ms = task.running_since().map(|start| now.since_ms(start));
+            overview.time_left_ms =
+                overview.time_limit_ms.zip(overview.run_ms).map(|(limit, used)| limit.saturating_sub(used));
+        }
+    }
+    overview
+}
+
+/// The latest run of the job's task, if it has exactly one.
+pub fn only_task<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRecord> {
+    let counts = cluster.latest_counts(job);
+    if counts.active + counts.running + counts.completed() != 1 {
+        return None;
+    }
+    cluster.latest_tasks(job.key, None).next()
+}
+
+/// The time limit of a job's tasks. An open task is asked first, because a change of the limit leaves out the ended ones.
+pub(super) fn time_limit_ms(cluster: &Cluster, job: &JobRecord) -> Option<u64> {
+    let run = cluster.current_run(job).key;
+    let mut open =
+        cluster.tasks_on_nodes(run, TaskKey::default()).chain(cluster.tasks_ready(run, Default::default()));
+    let task = open.next().or_else(|| cluster.task(cluster.first_task(run)?))?;
+    task.constraints.max_wall_clock.as_limit_ms()
+}
+
+fn first_tasks(cluster: &Cluster, run: JobKey) -> impl Iterator<Item = &TaskRecord> {
+    cluster.tasks_of(run, None).take(FIRST_TASKS)
+}
+
+fn running_tasks(cluster: &Cluster, run: JobKey) -> impl Iterator<Item = &TaskRecord> {
+    let on_nodes = cluster.tasks_on_nodes(run, TaskKey::default()).take(EXAMINED_MAX);
+    on_nodes.filter(|task| task.state() == TaskState::Running)
+}
+
+fn run_ms(cluster: &Cluster, run: &JobRecord, now: Timestamp) -> Option<u64> {
+    let tasks = first_tasks(cluster, run.key).chain(running_tasks(cluster, run.key));
+    let start = tasks.filter_map(|task| task.started).min()?;
+    // A job of Azure's interface can stay open long after its last task.
+    let is_busy = run.counts.active + run.counts.running > 0;
+    Some(run.ended.or(is_busy.then_some(now))?.since_ms(start))
+}
+
+fn machines(cluster: &Cluster, run: &JobRecord) -> Vec<String> {
+    let mut tasks: Vec<&TaskRecord> = running_tasks(cluster, run.key).collect();
+    if tasks.is_empty() && cluster.task_count(run.key) <= FIRST_TASKS {
+        tasks.extend(
+            first_tasks(cluster, run.key)
+                .filter(|task| task.started.is_some() && task.state() == TaskState::Completed),
+        );
+    }
+
+    let mut nodes = BTreeSet::new();
+    for task in tasks {
+        nodes.extend(task.last_node);
+        nodes.extend(cluster.subtasks_of(task.key).map(|subtask| subtask.node));
+    }
+    let names = nodes.into_iter().map(|node| wording::node(&inspect::machine_name(cluster, node)));
+    names.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn last_failed<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRecord> {
+    let cancelled = FailureInfo::ended_by_user();
+    let failed = cluster.runs(job.key).rev().flat_map(|run| cluster.latest_failures(run.key, None));
+    failed
+        .take(EXAMINED_MAX)
+        .find(|task| !cluster.is_superseded(task) && task.failure.as_deref() != Some(&cancelled))
+}
+
+/// The last output of a task that exited with an error, and otherwise the reason why it failed.
+fn error_of(cluster: &Cluster, job: &JobRecord, task: &TaskRecord) -> Option<String> {
+    let failure = task.failure.as_deref()?;
+    if failure.message == FailureInfo::wall_clock().message {
+        return Some("the task reached its time limit".to_owned());
+    }
+    if failure.code != "FailureExitCode" {
+        return Some(failure.message.clone());
+    }
+
+    let number = cluster.failure_group_in(job.key, task)?;
+    let (_, group, _) = cluster.failure_groups(job.key).find(|(other, ..)| *other == number)?;
+    (group.line != failure.message).then(|| group.line.clone())
+}

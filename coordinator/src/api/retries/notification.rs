@@ -1,0 +1,79 @@
+//! A retry notifies as its job did: the job that reported the first end runs again, after the retry.
+
+use super::Retrier;
+use super::choice::{Choice, Wanted};
+use super::copy::Copier;
+use crate::api::batch::errors::{Code, Error};
+use crate::api::native::submission::specs::notified_end;
+use crate::auth::rights::{Right, may};
+use crate::state::{Cluster, JobRecord};
+use lote_api::retry::Retry;
+use lote_api::submission::Notification;
+use lote_shared::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
+use lote_shared::spec::folder::Awaited;
+use lote_shared::spec::{JobDependency, JobSpec, OtherJob, StartConditions, Until};
+
+impl Retrier<'_> {
+    /// Arranges the notification for `retry`, a new job that runs tasks of `job`.
+    pub(super) async fn notify_again(&self, job: &JobRecord, retry: &JobId) -> Result<(), Error> {
+        let engine = &self.api.engine;
+        let Some(notifier) = engine.read(|cluster| self.notifier_to_repeat(cluster, job).cloned()) else {
+            return Ok(());
+        };
+
+        // The retry's other options, such as its size, do not apply to the notification.
+        let request = Retry {
+            id: (!self.belongs).then(|| Notification::id(retry.as_str())),
+            user: self.request.user,
+            snapshot: self.request.snapshot.clone(),
+            ..Retry::default()
+        };
+        let retrier = Retrier { request: &request, ..*self };
+        let choice = Choice::of(engine, &notifier, notifier.key, Wanted::All).await?;
+        retrier.check_authors(&notifier, &choice)?;
+
+        let task = choice.tasks.first().ok_or(Code::TaskNotFound)?;
+        let process = engine.task_spec(job.account, task.key)?.and_then(|spec| spec.process);
+        let end = notified_end(process.and_then(|process| process.mails_about).as_deref());
+        let whole = engine.read(|cluster| {
+            Some(cluster.job(cluster.job_by_id(job.account, retry)?.first_run())?.id.clone())
+        });
+
+        let copier = Copier::new(&retrier, &notifier, &choice);
+        let mut spec = copier.job(retrier.new_id(&notifier)?, Wanted::All)?;
+        report_on(&mut spec, whole.as_ref().unwrap_or(retry), end.into());
+        retrier.create(&notifier, spec, &copier).await
+    }
+
+    fn notifier_to_repeat<'a>(&self, cluster: &'a Cluster, job: &JobRecord) -> Option<&'a JobRecord> {
+        let submitted = if job.spec.is_resumed { job } else { cluster.job(job.first_run())? };
+        let id = JobId::new(&Notification::id(submitted.id.as_str())).ok()?;
+        let notifier = cluster.job_by_id(job.account, &id)?;
+        let owner = notifier.spec.owner();
+
+        // Another user may have taken the id, or it may be left from a deleted job of the same id.
+        let is_of_job = notifier.key > submitted.key
+            && owner == submitted.spec.owner()
+            && notifier.spec.metadata.iter().any(|item| item.name == NOTIFY_METADATA);
+        // A notification that still waits for the job also waits for its retries.
+        let run = cluster.current_run(notifier);
+        let covers_retry = self.belongs && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
+        // The address is its owner's secret, even if the job is shared.
+        let is_allowed = may(self.who, Right::Change, owner.as_ref(), false);
+        (is_of_job && is_allowed && !covers_retry).then_some(notifier)
+    }
+}
+
+/// Makes the copy of a notification job wait for `job`.
+fn report_on(spec: &mut JobSpec, job: &JobId, until: Until) {
+    let after = vec![JobDependency::new(OtherJob::Id(job.clone()), until)];
+    spec.start = StartConditions { after, ..StartConditions::default() }.for_spec();
+    spec.environment.retain(|variable| variable.name != AFTER_VARIABLE);
+
+    for item in spec.metadata.iter_mut().filter(|item| item.name == NOTIFY_METADATA) {
+        item.value = job.to_string();
+    }
+    if let Some(snapshot) = &mut spec.snapshot {
+        snapshot.after = vec![Awaited { job: job.clone(), is_each: false }];
+    }
+}
