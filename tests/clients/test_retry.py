@@ -76,10 +76,12 @@ def test_in_the_console(own, lote, visit):
     fail(lote, "clicked")
     wait_for("the end of the job", lambda: read(own, "/jobs/clicked")["state"] == "completed")
     page = settled(visit(link(own)), "/jobs/clicked")
-    page.locator("#failures").get_by_role("button", name="Retry").click()
+    page.get_by_role("button", name="Retry").click()
     page.wait_for_url(re.compile("/jobs/clicked-retry-1"))
     check_retry(own, lote, "clicked-retry-1")
     page = settled(page, "/jobs/clicked")
+    assert "/jobs/clicked-retry-1/1" in page.get_by_role("link", name="Attempts, files").get_attribute("href")
+    page = settled(page, "/jobs/clicked?task=1")
     assert page.locator("#head").get_by_role("link", name="clicked-retry-1").count() == 1
     assert "Why 1 task failed" in page.inner_text("#failures")
     assert "/jobs/clicked-retry-1/1" in page.locator("a.open").get_attribute("href")

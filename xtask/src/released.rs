@@ -154,6 +154,7 @@ const RELEASES: [Release; 4] = [
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "in a terminal, the queue begins with the job's number",
             ),
+            ("test_retry.py::test_in_the_console", "a job of one task has one Retry button, and no table"),
             MACHINES_TAB,
             SCHEDULE_REFUSALS,
             (
