@@ -232,6 +232,8 @@ def test_joblib(gate):
     with lote.joblib.backend(env={"SEED": 7}):
         with pytest.raises(Diverged):
             joblib.Parallel()([joblib.delayed(after)(gate.words), joblib.delayed(throw)(Diverged)])
+        with pytest.raises(pickle.PicklingError, match="`echo`.*_thread.lock"):
+            joblib.Parallel()([joblib.delayed(echo)(new_lock())])
         seed, job = joblib.Parallel()(joblib.delayed(os.getenv)(name) for name in ("SEED", "AZ_BATCH_JOB_ID"))
     assert seed == "7" and job.startswith("getenv-")
     wait_for("the end of the other task", lambda: not gate.waiting())
