@@ -35,7 +35,7 @@ FONTS = """<?xml version="1.0"?><!DOCTYPE fontconfig SYSTEM "urn:fontconfig:font
 #: The pictures of each cluster, with their addresses and heights.
 PAGES = {
     Lab: {"cluster": ("/timeline", 860)},
-    Studio: {"jobs": ("", 530), "job": ("/jobs/forest-010", 800), "results": ("/jobs/forest-010?view=results", 800)},
+    Studio: {"jobs": ("", 720), "job": ("/jobs/forest-010", 800), "results": ("/jobs/forest-010?view=results", 800)},
 }
 
 
