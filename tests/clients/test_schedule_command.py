@@ -151,3 +151,19 @@ def test_the_route_keeps_owners_and_applies_a_request_once(machine, tmp_path):
     assert lote(machine, *replace, "--priority", "5", "--", "date")[0] == 0
     assert shown(machine, "hers")["jobSpecification"]["owner"] == "anna"
     assert anna(*replace, "--priority", "5", "--", "id")[0] == 0
+
+
+def test_a_notice_is_private_and_goes_with_its_schedule(machine, tmp_path, gate):
+    anna, ben = (Person(machine, tmp_path, name, new_user_id()) for name in ("anna", "ben"))
+    # The job never ends before the schedule is deleted, so nothing is posted.
+    hook = f"{machine.endpoints.batch_url}/secret-hook"
+    assert anna("schedule", "create", "hers", "--share", "--notify", hook, *gate.words)[0] == 0
+
+    notice = "/jobs/hers%3Ajob-1-notify"
+    assert b"secret-hook" in anna.send("GET", notice).body
+    with promise(RIGHTS_ARE_KEPT):
+        for path in (notice, f"{notice}/tasks/1", "/jobs", "/jobschedules/hers", "/jobschedules/hers/jobs"):
+            assert b"secret-hook" not in ben.send("GET", path).body, path
+
+    assert anna("schedule", "delete", "hers")[0] == 0
+    wait_for("the deletion of all jobs", lambda: not anna.send("GET", "/jobs").json()["value"])

@@ -100,6 +100,19 @@ def test_a_queue_from_up_to_down(ann, gate):
     assert "names only 1" in ann("CUDA_VISIBLE_DEVICES=0 lote up --detach --gpus 2", 1)
 
 
+def test_a_killed_queue_finds_its_tasks_again(ann, gate):
+    ann(f"lote up --detach; lote submit --id long --shell 'echo run >>runs; {gate.wait}'")
+    wait_for("the task", gate.waiting)
+    process = json.loads((ann.home / QUEUE / "process.json").read_text())["id"]
+    ann(f"kill -KILL {process}; tail --pid {process} -f /dev/null")
+
+    assert "your queue is not running" in ann("lote queue", 1)
+    assert "its tasks may still run" in ann("lote down", 1)
+    assert "another Lote" not in ann("lote up --detach")
+    gate.open()
+    assert ann("lote job wait long >/dev/null; cat runs") == "run\n"
+
+
 def test_variables_come_along_unless_they_are_turned_off(ann):
     def seed(options: str = "") -> str:
         return ann(f"SEED=7 lote run {options} --shell 'echo $SEED' 2>/dev/null").strip()

@@ -1,6 +1,6 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{ACCOUNT_FILE, Account, is_member};
+use crate::data_dir::{ACCOUNT_FILE, Account};
 use crate::pass::is_loopback;
 use crate::{personal, text};
 use anyhow::Context;
@@ -124,8 +124,8 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }
-    if path.parent().is_some_and(|folder| personal::is_personal(folder) && !is_member(folder)) {
-        return format!("your queue is not running; `lote up --detach` starts it with the jobs in {folder}");
+    if let Some(message) = path.parent().and_then(personal::down_message) {
+        return message;
     }
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {

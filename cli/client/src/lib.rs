@@ -163,7 +163,11 @@ impl Client {
     /// Creates a client from the data folder or, if there is no such folder, from the user's pass (sign-in credential) or the environment.
     fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(env_file::ENV_FILE)) {
-            Ok(client) => return Ok(client),
+            Ok(client) => match personal::down_message(data_dir) {
+                // A power cut leaves `lote.env` behind.
+                Some(message) if !pass::connects(&client.batch_endpoint) => bail!(message),
+                _ => return Ok(client),
+            },
             Err(error) => error,
         };
         if data_dir::is_none(data_dir)

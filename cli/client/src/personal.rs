@@ -58,6 +58,17 @@ pub fn exports_all(data_dir: &Path) -> anyhow::Result<bool> {
     Ok(PersonalQueue::read(data_dir)?.is_some_and(|queue| queue.exports_all))
 }
 
+/// The error for a personal queue that is down; `None` for the folder of any other cluster.
+pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
+    let is_queue = is_personal(data_dir) && !data_dir::is_member(data_dir);
+    is_queue.then(|| {
+        format!(
+            "your queue is not running; `lote up --detach` starts it with the jobs in {}",
+            data_dir.display()
+        )
+    })
+}
+
 /// Warns that an option passes a job's variables to `readers`.
 pub fn warn_of_variables(option: &str, readers: &str) {
     eprintln!(

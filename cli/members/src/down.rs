@@ -2,7 +2,7 @@
 
 use crate::folder::Folder;
 use crate::up_process::UpProcess;
-use crate::{detach, up};
+use crate::{detach, neighbours, up};
 use anyhow::{Context, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
@@ -28,7 +28,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let data_dir = arguments.data_dir.map_or_else(detach::default_folder, Ok)?;
     let Some(process) = UpProcess::find(&data_dir) else {
         if data_dir.join(ACCOUNT_FILE).exists() {
-            Folder::open(&data_dir).context("`lote down` stops only your own `lote up` on this machine")?;
+            check_nothing_runs(&data_dir)?;
         }
         println!("lote is not running on {}", data_dir.display());
         return Ok(ExitCode::SUCCESS);
@@ -58,6 +58,18 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         println!("lote is down. Its jobs stay in {}", data_dir.display());
         Ok(ExitCode::SUCCESS)
     })?
+}
+
+/// Checks a folder that has no `lote up` for processes that this command cannot stop.
+fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
+    let folder =
+        Folder::open(data_dir).context("`lote down` stops only your own `lote up` on this machine")?;
+    let was_killed = folder.env_path().exists();
+    ensure!(
+        !(was_killed && neighbours::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
+        "`lote up` was killed, and its tasks may still run; `lote up --detach` finds them again"
+    );
+    Ok(())
 }
 
 async fn running_tasks(data_dir: &Path) -> anyhow::Result<u64> {

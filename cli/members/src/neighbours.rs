@@ -11,12 +11,15 @@ const ARGUMENTS_BYTES_MAX: u64 = 16 * 1024;
 
 /// Whether a worker runs here that does not belong to `data_dir`, which is a canonical path.
 pub fn has_other_worker(data_dir: &Path) -> bool {
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut keepers = processes.filter_map(|process| keeper_folder(&process.path()));
-
     // Some machines hide other users' processes, but everybody sees the socket of a lab's worker.
-    keepers.any(|folder| !folder.starts_with(data_dir))
+    keeper_folders().any(|folder| !folder.starts_with(data_dir))
         || pass::sockets(Path::new(SOCKETS)).iter().any(|socket| local_worker::is_listening(socket))
+}
+
+/// The folders of the keepers that run on this machine.
+pub fn keeper_folders() -> impl Iterator<Item = PathBuf> {
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.filter_map(|process| keeper_folder(&process.path()))
 }
 
 /// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases have one.

@@ -23,6 +23,11 @@ pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
 /// Makes the links that are missing or lead to the program of an earlier worker. Returns their folder.
 fn provide(data_dir: &Path, program: &Path) -> io::Result<PathBuf> {
     let folder = data_dir.join(FOLDER);
+    let [.., made_last] = COMMANDS;
+    if fs::read_link(folder.join(made_last)).is_ok_and(|target| target == program) {
+        return Ok(folder);
+    }
+
     for name in COMMANDS {
         let link = folder.join(name);
         match fs::read_link(&link) {
