@@ -214,7 +214,7 @@ class BySbatch(ByCommand):
 
 
 class Fresh(Embedded):
-    """`lote up` as the README starts it: the first command makes the pool."""
+    """A fresh `lote up`: the first command makes the pool."""
 
     def __init__(self, name, program=None):
         self.program, self.group = program or binary(), ControlGroup(name)

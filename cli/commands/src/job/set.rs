@@ -5,7 +5,7 @@ use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};
 use lote_api::retry::Runs;
 use lote_client::jobs::{change_needs, reference, runs};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, code_of, part};
+use lote_client::{Client, code_of, part, personal};
 use lote_shared::model::Timestamp;
 use lote_shared::typed::Memory;
 use lote_shared::{clock, words};
@@ -94,6 +94,10 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
     let client = client(&set.common)?;
     let job = reference::exact(&client, &set.job).await?;
     let runs = runs::of(&client, &job).await?;
+    if set.share == Some(true) && personal::exports_all(&set.common.data_dir)? {
+        personal::warn_of_variables("--share", "the other users of the cluster");
+    }
+
     let mut notes = Vec::new();
     if let Some(limit) = set.time_limit {
         notes.extend(check_deadline(&client, &job, &runs, limit).await?);
