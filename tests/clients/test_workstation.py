@@ -120,7 +120,7 @@ def test_variables_come_along_unless_they_are_turned_off(ann):
     assert "With --allow-join" in ann("lote up --detach --allow-join --advertise 127.0.0.1")
     assert [seed(), seed("--no-export-all")] == ["7", ""]
     assert "With --share" in ann("lote run --share true")
-    assert "With --share" in ann("lote job set @last --share")
+    assert "With --share" in ann("lote job set @last --share true")
     ann(r"printf '#SBATCH --export=NONE\ntest -z $SEED' | SEED=7 lote submit --wait")
 
     ann("lote up --detach --no-export-all; lote down; lote up --detach")

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::data_dir::ACCOUNT_FILE;
+use lote_shared::model::TaskState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -72,8 +73,13 @@ fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn running_tasks(data_dir: &Path) -> anyhow::Result<u64> {
-    let query = JobFilter { open: true, ..JobFilter::default() }.with(TaskDetail::Counts);
+async fn running_tasks(data_dir: &Path) -> anyhow::Result<usize> {
+    let query = JobFilter { open: true, ..JobFilter::default() }.with(TaskDetail::Open);
     let jobs = Client::of(data_dir)?.jobs(query).await?;
-    Ok(jobs.into_jobs().map(|job| job.running).sum())
+
+    // A worker reports a start a moment late, so the tasks that it has received count too.
+    let starting = jobs.starting().count();
+    let tasks = jobs.into_jobs().flat_map(|job| job.tasks);
+    Ok(starting
+        + tasks.filter(|task| matches!(task.state, TaskState::Preparing | TaskState::Running)).count())
 }
