@@ -92,6 +92,10 @@ bugs! { Sabotage:
     RunTwice in "outages",
     /// The state takes the exit of a task on several nodes without asking the other nodes.
     SkipConfirmation in "shutdowns",
+    /// The leader preempts nothing for tasks that need cores, memory or GPUs.
+    MakeNoRoom in "lending",
+    /// A worker does not notice that an idle task has become busy again.
+    StayIdle in "lending",
 }
 
 /// An assignment of the first waiting task that fits on a node of the pool.

@@ -5,7 +5,8 @@
 use crate::faults::Kind;
 use crate::world::Stream;
 use lote_coordinator::autoscale::Formula;
-use lote_shared::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Resources};
+use lote_coordinator::state::INSTANCES_MAX;
+use lote_shared::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Ranks, Resources};
 use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -113,6 +114,11 @@ pub struct PoolScenario {
     /// How long the leader waits for a silent host whose tasks outlive the lease; absent: five minutes.
     #[serde(default)]
     pub wait_s: Option<u32>,
+    /// The GPUs that each person may hold. Preemptible tasks borrow beyond them.
+    #[serde(default)]
+    pub gpus_each: Option<u32>,
+    #[serde(default)]
+    pub reclaim_idle_s: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +170,12 @@ pub struct JobScenario {
     pub exclusive: bool,
     #[serde(default)]
     pub preemptible: bool,
+    /// The number of ranks among which the requested resources are divided; 0: tasks stay whole.
+    #[serde(default)]
+    pub ranks: u32,
+    /// Each process leaves its GPUs idle once, for up to this long.
+    #[serde(default)]
+    pub pause_ms: u64,
     /// Whether the job's tasks keep running after their host's lease expires (see [`FaultRules`]).
     #[serde(default)]
     pub outlives_lease: bool,
@@ -191,6 +203,11 @@ impl JobScenario {
             resources,
             is_exclusive: self.exclusive,
             is_preemptible: self.preemptible,
+            ranks: (self.ranks > 0).then_some(Ranks {
+                count: self.ranks,
+                machines_max: INSTANCES_MAX,
+                is_memory_per_machine: false,
+            }),
             ..Demand::default()
         };
         (demand != Demand::default()).then_some(demand)
@@ -456,10 +473,11 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
 }
 
 /// The built-in scenarios, by name.
-pub const BUILT_IN: [(&str, &str); 24] = [
+pub const BUILT_IN: [(&str, &str); 25] = [
     ("quiet", include_str!("../scenarios/quiet.toml")),
     ("first-light", include_str!("../scenarios/first-light.toml")),
     ("machines", include_str!("../scenarios/machines.toml")),
+    ("lending", include_str!("../scenarios/lending.toml")),
     ("successors", include_str!("../scenarios/successors.toml")),
     ("storm", include_str!("../scenarios/storm.toml")),
     ("outages", include_str!("../scenarios/outages.toml")),

@@ -49,6 +49,8 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
         rules: PoolRules {
             overdue_s: scenario.pool.overdue_s,
             wait_s: scenario.pool.wait_s,
+            lends: scenario.pool.gpus_each.is_some(),
+            reclaim_idle_s: scenario.pool.reclaim_idle_s,
             ..PoolRules::default()
         },
         ..PoolSpec::new(pool.clone(), scenario.pool.vm_size.clone())
@@ -64,12 +66,17 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
     let half_life_hours = scenario.cluster.half_life_hours;
     let rules = TurnRules { half_life_hours, ..TurnRules::default() };
     let rules = (half_life_hours > 0).then(|| at_once(ACCOUNT, Action::TurnsSet { rules }));
+    let limit = scenario
+        .pool
+        .gpus_each
+        .map(|each| at_once(ACCOUNT, Action::LimitEach { name: "gpus".to_owned(), each: Some(each) }));
     let set_lease =
         |(from_ms, lease_ms)| Step { from_ms, account: keys::CLUSTER, action: Action::LeaseSet { lease_ms } };
     let new_leases = scenario.cluster.new_leases.clone().into_iter().map(set_lease);
     first
         .into_iter()
         .chain(rules)
+        .chain(limit)
         .chain((0..).zip(jobs).flat_map(move |(number, job)| job_steps(job, number, &pool)))
         .chain(new_leases)
 }

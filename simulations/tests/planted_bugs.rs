@@ -70,6 +70,11 @@ fn people_who_share_machines_without_a_bug_are_clean() {
 }
 
 #[test]
+fn lending_and_unequal_parts_without_a_bug_are_clean() {
+    check_clean("lending", 10);
+}
+
+#[test]
 fn short_tasks_that_wait_on_machines_without_a_bug_are_clean() {
     check_clean("successors", 2);
 }
@@ -139,6 +144,8 @@ found! {
     a_large_file_that_all_pull_from_the_leader: PullFromLeader in 1..=1
         by "everything_finishes" | "hosts_pass_files_on";
     a_large_job_that_starves: TakeWhateverFits in 1..=10 by "overdue_jobs_start";
+    a_borrower_that_keeps_its_gpu: MakeNoRoom in 1..=10 by "borrowers_give_way";
+    a_busy_task_that_is_ended_as_idle: StayIdle in 1..=10 by "busy_tasks_stay";
     a_host_that_is_not_waited_for: WaitForNoHost in 1..=10 by "outlives_lease";
     a_job_that_runs_twice: RunTwice in 1..=10 by "runs_once";
     an_exit_that_no_other_node_confirms: SkipConfirmation in 1..=10 by "gangs_succeed_whole";

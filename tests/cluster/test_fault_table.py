@@ -52,6 +52,12 @@ NARROW_KINDS = {
     "shell": Kind(f'script -qc "lote shell {LOTE} --here -- $WORK $NAME" /dev/null > shell.log 2>&1 &'),
     "no-requeue": Kind(f"{SBATCH} --no-requeue --wrap '$WORK $NAME'", runs_once=True),
 }
+#: The kinds that the last release lacks.
+NEW_KINDS = {
+    "borrowing": Kind(f"{SBATCH} --qos scavenger --mem 200M --wrap '$WORK $NAME'"),
+    # Five ranks run on n1, and one on the last three cores of n2.
+    "unequal-parts": Kind("sbatch -J $NAME -x n3 -n6 -c3 --wrap 'srun -K $WORK $NAME; true'", copies=6),
+}
 
 
 class Table:
@@ -63,6 +69,9 @@ class Table:
         self.submit(WIDE_KINDS)
         lab.operate("lote host drain n3")
         self.submit({name: kind for name, kind in NARROW_KINDS.items() if name not in left_out})
+        if not lab.first_program:
+            lab.operate("lote pool set main --lend --preemptible-qos scavenger; lote limit set memory --each 100M")
+            self.submit(NEW_KINDS)
         lab.operate("lote host resume n3")
 
     def submit(self, kinds: dict[str, Kind]) -> None:
@@ -205,9 +214,9 @@ def cut_off_for_long(lab: FaultLab, _: Table) -> None:
     lab.operate("lote pool set main --wait-for-machine 15s")
     first_runs = lab.task_processes()
     lab.network.cut(lab.victim)
-    eventually(
-        lambda: lab.anna("squeue -h -w n2 -t R -o %j") + lab.anna("squeue -h -t PD -o %D").replace("2\n", ""), ""
-    )
+    need_n2 = {*WIDE_KINDS, "unequal-parts"}
+    eventually(lambda: lab.anna("squeue -h -w n2 -t R -o %j"), "")
+    eventually(lambda: set(lab.anna("squeue -h -t PD -o %j").split()) - need_n2, set())
     lab.network.heal()
     for pid in first_runs:
         wait_for_exit(pid)

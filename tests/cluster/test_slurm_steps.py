@@ -180,3 +180,18 @@ def test_reports_and_updates_show_what_lote_knows(lab, gate):
     lab.operate("scontrol update NodeName=n1,n2 State=RESUME")
     lab.ended(waiting)
     assert re.fullmatch(r"2 \d,\d\n", lab.read(f"{waiting}.out"))
+
+
+def test_a_job_is_eligible_once_it_waits_only_for_machines(lab, gate):
+    def times(job: str) -> list[str]:
+        return lab.anna(f"sacct -XnP -j {job} -o Submit,Eligible,Start,End").strip().split("|")
+
+    first = lab.submit("--begin now+3", gate.wait)
+    second = lab.submit(f"-d afterok:{first}", "true")
+    assert times(second)[1] == "Unknown"
+
+    gate.open()
+    lab.ended(second)
+    submit, eligible, start, end = times(first)
+    assert submit < eligible <= start
+    assert end <= times(second)[1] <= times(second)[2]

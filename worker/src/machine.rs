@@ -105,6 +105,11 @@ impl Machine {
         MutexGuard::map(self.parts.lock(), |parts| &mut parts.gpus)
     }
 
+    /// How long a task has used none of its GPUs.
+    pub(crate) fn gpus_unused_ms(&self, holder: Holder) -> u64 {
+        self.gpus().unused_ms(holder, boottime_ms())
+    }
+
     fn watch_gpus(&self) -> std::io::Result<()> {
         if !self.driver.can_read() {
             return Ok(());

@@ -257,6 +257,9 @@ fn supersedes(new: &HostMessage, earlier: &HostMessage) -> bool {
     let is_of_prolog = |report: &HookReport| matches!(report, HookReport::PrologFailed { .. });
     match (new, earlier) {
         (HostMessage::Ask { node, .. }, HostMessage::Ask { node: other, .. }) => node == other,
+        (HostMessage::Idle { report: new, .. }, HostMessage::Idle { report: earlier, .. }) => {
+            new.attempt == earlier.attempt
+        }
         (HostMessage::Hook(new), HostMessage::Hook(earlier)) => is_of_prolog(new) == is_of_prolog(earlier),
         (HostMessage::Failed { .. }, HostMessage::Failed { .. })
         | (HostMessage::Condition(_), HostMessage::Condition(_)) => true,

@@ -67,13 +67,14 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the short suite (the gate) runs.
-pub const CLUSTER_TESTS: [&str; 21] = [
+pub const CLUSTER_TESTS: [&str; 23] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_examples.py::test_gpus_pipeline_and_output",
     "test_fault_table.py::test_every_kind_of_job_ends_truthfully[shutdown_by_systemd]",
     "test_invariants.py",
     "test_kills.py::test_any_process_is_killed_at_random",
+    "test_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
     "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
     "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
     "test_folder.py",
@@ -88,5 +89,6 @@ pub const CLUSTER_TESTS: [&str; 21] = [
     "test_second_machine.py::test_a_second_machine_in_two_commands",
     "test_sharing.py",
     "test_slurm_steps.py",
+    "test_unequal_parts.py",
     "test_upgrade.py::test_upgrade_from_the_last_release_under_load[7732dae]",
 ];

@@ -41,9 +41,11 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         }
     }
 
+    let members = hosts::members();
     let here = Here {
         host: hosts::own_name(),
-        hosts: hosts::members().into_iter().map(|member| member.node.host).collect(),
+        cores_of_hosts: members.iter().map(|member| member.node.cores).collect(),
+        hosts: members.into_iter().map(|member| member.node.host).collect(),
         now_s: clock::wall().0 / 1_000,
         process: std::process::id(),
         ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))

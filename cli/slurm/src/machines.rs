@@ -3,7 +3,7 @@
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
 use lote_api::states::MemberState;
 use lote_client::Client;
-use lote_shared::model::{Demand, HostChoice, Resources, is_gpu_type};
+use lote_shared::model::{Demand, HostChoice, Ranks, Resources, is_gpu_type};
 
 /// The limits in Slurm's TRES format: `cpu=8,gres/gpu=2`.
 pub fn tres(limits: &PersonLimits) -> String {
@@ -26,6 +26,12 @@ pub fn exceeded_by(limits: &PersonLimits, each: &Resources, nodes: u32) -> Optio
         most.filter(|most| wanted > *most)
             .map(|most| format!("{wanted} {what}; one person may have at most {most} (`lote limit list`)"))
     })
+}
+
+/// Whether a job borrows its resources in this pool, so that the per-person limits do not apply.
+pub fn borrows(partitions: &Partitions, pool: Option<&str>, demand: &Demand) -> bool {
+    demand.is_preemptible
+        && partitions.partitions.iter().any(|one| one.lends && Some(one.pool.as_str()) == pool)
 }
 
 pub async fn ask(client: &Client) -> anyhow::Result<Partitions> {
@@ -65,6 +71,19 @@ pub fn lack(
             ));
         }
     }
+    if let Some(ranks @ Ranks { count, .. }) = demand.ranks {
+        let sizes = hosts.iter().map(|host| Resources {
+            cores: host.cores,
+            memory_mib: host.memory_mib,
+            gpus: host.gpus,
+        });
+        let each = ranks.part(&demand.resources, 1);
+        return ranks
+            .machines_needed(&demand.resources, sizes)
+            .is_none()
+            .then(|| format!("{count} tasks of {each}; all machines of `{pool}` together hold fewer"));
+    }
+
     let Resources { cores, memory_mib, gpus } = demand.resources;
     // Accept a host with 0 memory: older workers do not report their memory.
     let fits = |host: &&&Host| {

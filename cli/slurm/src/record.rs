@@ -197,6 +197,15 @@ impl Row {
         self.task.started.map_or(0, |started| until.saturating_sub(started) / 1_000)
     }
 
+    /// From when the job waited only for machines or limits; `None` while that is not known.
+    pub fn eligible(&self) -> Option<u64> {
+        match self.reason {
+            Reason::Dependency | Reason::DependencyNever | Reason::Held | Reason::HeldByCluster => None,
+            Reason::Begin => self.job.starts_at,
+            _ => Some(self.job.eligible.unwrap_or(self.job.created)),
+        }
+    }
+
     /// The actual start time, or else the earliest possible one.
     pub fn start(&self) -> Option<u64> {
         self.task.started.or(self.job.starts_at)
@@ -257,7 +266,25 @@ impl Row {
 
     /// The job's total memory on all hosts.
     pub fn memory_kib(&self) -> u64 {
-        self.job.memory_mib.saturating_mul(1_024 * u64::from(self.job.order.nodes.max(1)))
+        self.total().memory_mib.saturating_mul(1_024)
+    }
+
+    pub fn nodes(&self) -> u32 {
+        self.job.order.nodes.max(self.task.parts.len() as u32).max(1)
+    }
+
+    /// The job's resources on the host with this index.
+    pub fn on_host(&self, index: usize) -> Resources {
+        let equal = Resources {
+            cores: self.cpus() / self.nodes(),
+            memory_mib: self.job.memory_mib,
+            gpus: self.job.gpus,
+        };
+        self.task.parts.get(index).copied().unwrap_or(equal)
+    }
+
+    pub fn total(&self) -> Resources {
+        (0..self.nodes() as usize).fold(Resources::default(), |sum, index| sum.plus(&self.on_host(index)))
     }
 
     /// The job id and task id of this row's latest run, encoded for a URL path.

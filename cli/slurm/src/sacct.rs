@@ -247,7 +247,7 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         "JobName" => job.name.clone(),
         "Partition" => job.pool.clone(),
         "AllocCPUS" | "NCPUS" | "AllocNodes" if task.started.is_none() => "0".to_owned(),
-        "AllocNodes" | "NNodes" | "ReqNodes" => order.nodes.max(1).to_string(),
+        "AllocNodes" | "NNodes" | "ReqNodes" => row.nodes().to_string(),
         "AllocTRES" if task.started.is_none() => String::new(),
         "AllocTRES" | "ReqTRES" => tres(row, style.units),
         "State" if row.state == State::Cancelled => format!("CANCELLED by {}", uid(row)),
@@ -257,7 +257,8 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
             let exits = steps.iter().filter(|step| step.id != StepId::Batch).map(|step| step.exit);
             exits.max_by_key(|exit| exit.shell_code()).unwrap_or_default().to_string()
         }
-        "Submit" | "Eligible" => time(Some(job.created)),
+        "Submit" => time(Some(job.created)),
+        "Eligible" => time(row.eligible()),
         "Start" if task.started.is_none() && !row.state.is_open() => "None".to_owned(),
         "Start" => time(task.started),
         "End" => time(task.ended),
@@ -309,7 +310,7 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         "NTasks" => record.tasks.to_string(),
         "NodeList" => record.hosts.clone(),
         "AllocTRES" => {
-            let memory_kib = row.job.memory_mib.saturating_mul(1_024 * u64::from(record.nodes));
+            let memory_kib = row.memory_kib().saturating_mul(record.nodes.into()) / u64::from(row.nodes());
             let gpus = if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
             format!(
                 "cpu={},{gpus}mem={},node={}",

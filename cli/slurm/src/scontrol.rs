@@ -277,7 +277,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("TimeLimit", row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), times::long)),
             ("TimeMin", "N/A".to_owned()),
         ],
-        vec![("SubmitTime", time(Some(job.created))), ("EligibleTime", time(Some(job.created)))],
+        vec![("SubmitTime", time(Some(job.created))), ("EligibleTime", time(row.eligible()))],
         // A job that ended without running shows its end time in both fields, because programs expect dates.
         vec![("StartTime", time(row.start().or(row.task.ended))), ("EndTime", time(row.end()))],
         vec![("Partition", job.pool.clone()), ("AllocNode:Sid", format!("{}:0", order.submit_host))],
@@ -291,7 +291,7 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     lines.extend(host.map(|host| vec![("BatchHost", host)]));
     lines.extend([
         vec![
-            ("NumNodes", order.nodes.max(1).to_string()),
+            ("NumNodes", row.nodes().to_string()),
             ("NumCPUs", field("numcpus")),
             ("NumTasks", field("numtasks")),
             ("CPUs/Task", order.cpus_per_task.unwrap_or(1).to_string()),

@@ -353,7 +353,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "starttime" => time(row.start()),
         "submittime" => time(Some(job.created)),
         "endtime" => time(row.end()),
-        "numnodes" => order.nodes.max(1).to_string(),
+        "numnodes" => row.nodes().to_string(),
         "numcpus" => row.cpus().to_string(),
         "mincpus" | "cpus-per-task" => order.cpus_per_task.unwrap_or(1).to_string(),
         "minmemory" => {
@@ -402,7 +402,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "excnodes" => job.hosts.as_ref().map_or_else(String::new, |hosts| hosts.except.join(",")),
         "feature" => features(row),
         "oversubscribe" => if order.is_exclusive { "NO" } else { "OK" }.to_owned(),
-        "numtasks" => order.ntasks.unwrap_or(order.nodes.max(1)).to_string(),
+        "numtasks" => order.ntasks.unwrap_or(row.nodes()).to_string(),
         "exit_code" => row.exit().shell_code().to_string(),
         "pendingtime" => {
             (row.task.started.unwrap_or(row.now).saturating_sub(job.created) / 1_000).to_string()
@@ -431,13 +431,13 @@ pub fn uid(row: &Row) -> u32 {
 
 /// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.
 pub fn tres(row: &Row, units: Units) -> String {
-    let (cpus, nodes, gpus) = (row.cpus(), row.job.order.nodes.max(1), row.job.gpus);
+    let (cpus, nodes, gpus) = (row.cpus(), row.nodes(), row.total().gpus);
     let memory = if row.memory_kib() > 0 {
         format!("mem={},", units.requested(row.memory_kib()))
     } else {
         String::new()
     };
-    let gpus = if gpus > 0 { format!(",gres/gpu={}", gpus.saturating_mul(nodes)) } else { String::new() };
+    let gpus = if gpus > 0 { format!(",gres/gpu={gpus}") } else { String::new() };
     format!("cpu={cpus},{memory}node={nodes},billing={cpus}{gpus}")
 }
 
@@ -450,11 +450,11 @@ fn json(rows: &[Row]) -> String {
     let jobs = rows.iter().map(|row| {
         let (job, order) = (&row.job, &row.job.order);
         let (host, cores) = (row.host_list(), row.cpus());
-        let each = cores / order.nodes.max(1);
-        let of_node = |name| {
-            json!({ "name": name, "cpus": { "count": each, "used": each }, "memory": { "used": 0, "allocated": job.memory_mib } })
+        let of_node = |(index, name)| {
+            let part = row.on_host(index);
+            json!({ "name": name, "cpus": { "count": part.cores, "used": part.cores }, "memory": { "used": 0, "allocated": part.memory_mib } })
         };
-        let nodes: Vec<_> = row.hosts().iter().map(of_node).collect();
+        let nodes: Vec<_> = row.hosts().iter().enumerate().map(of_node).collect();
         json!({
             "job_id": row.own_number(),
             "array_job_id": { "set": true, "infinite": false, "number": if row.index().is_some() { job.number } else { 0 } },
@@ -472,7 +472,7 @@ fn json(rows: &[Row]) -> String {
             "job_state": [row.state.long()],
             "state_reason": row.reason.text(),
             "nodes": host,
-            "node_count": { "set": true, "infinite": false, "number": order.nodes.max(1) },
+            "node_count": { "set": true, "infinite": false, "number": row.nodes() },
             "cpus": { "set": true, "infinite": false, "number": cores },
             "submit_time": number(Some(job.created)),
             "start_time": number(row.task.started),

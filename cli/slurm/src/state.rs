@@ -16,9 +16,10 @@ pub enum State {
     OutOfMemory,
     Cancelled,
     NodeFail,
+    Preempted,
 }
 
-const ALL: [(State, &str, &str); 10] = [
+const ALL: [(State, &str, &str); 11] = [
     (State::Pending, "PENDING", "PD"),
     (State::Configuring, "CONFIGURING", "CF"),
     (State::Running, "RUNNING", "R"),
@@ -29,6 +30,7 @@ const ALL: [(State, &str, &str); 10] = [
     (State::OutOfMemory, "OUT_OF_MEMORY", "OOM"),
     (State::Cancelled, "CANCELLED", "CA"),
     (State::NodeFail, "NODE_FAIL", "NF"),
+    (State::Preempted, "PREEMPTED", "PR"),
 ];
 
 /// States of Slurm that no job here is ever in.
@@ -36,7 +38,6 @@ const NEVER: &[(&str, &str)] = &[
     ("BOOT_FAIL", "BF"),
     ("DEADLINE", "DL"),
     ("LAUNCH_FAILED", "LF"),
-    ("PREEMPTED", "PR"),
     ("RECONFIG_FAIL", "RF"),
     ("REQUEUE_FED", "RF"),
     ("REQUEUE_HOLD", "RH"),
@@ -126,6 +127,7 @@ impl State {
             (TaskState::Preparing, _) => (State::Configuring, Reason::None),
             (TaskState::Running, _) => (State::Running, Reason::None),
             _ if task.is_ending => (State::Completing, Reason::None),
+            _ if task.is_preempted => (State::Preempted, Reason::None),
             (_, None) => (State::Completed, Reason::None),
             (_, Some(FailureCause::WallClock)) => (State::Timeout, Reason::TimeLimit),
             (_, Some(FailureCause::Memory)) => (State::OutOfMemory, Reason::ExitCode),

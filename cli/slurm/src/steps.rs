@@ -36,15 +36,15 @@ impl Step {
             hosts: task.host.clone().unwrap_or_default(),
             nodes: 1,
             tasks: 1,
-            cpus: row.cpus() / row.job.order.nodes.max(1),
-            gpus: row.job.gpus,
+            cpus: row.on_host(0).cores,
+            gpus: row.on_host(0).gpus,
             started: task.started?,
             ..StepRecord::default()
         };
         Some(Step {
             id: StepId::Batch,
             record,
-            state: if matches!(row.state, State::Timeout | State::NodeFail) {
+            state: if matches!(row.state, State::Timeout | State::NodeFail | State::Preempted) {
                 State::Cancelled
             } else {
                 row.state

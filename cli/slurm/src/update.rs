@@ -227,7 +227,8 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
 /// Refuses a new size that `sbatch` would refuse.
 async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) -> Result<(), End> {
     let resources = Resources { cores: job.cores, memory_mib: job.memory_mib, gpus: job.gpus };
-    let mut demand = Demand { resources, ..Demand::default() };
+    let mut demand =
+        Demand { resources, ranks: job.ranks, is_preemptible: job.is_preemptible, ..Demand::default() };
     let mut order = job.order.clone();
     let mut pool = &job.pool;
     let mut is_resized = false;
@@ -245,6 +246,9 @@ async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) 
     let partitions = machines::ask(client).await?;
     if let Some(why) = machines::lack(&partitions, Some(pool), job.hosts.as_ref(), &demand, order.nodes) {
         return Err(failed(format!("Requested node configuration is not available: {why}")));
+    }
+    if machines::borrows(&partitions, Some(pool), &demand) {
+        return Ok(());
     }
     match machines::exceeded_by(&partitions.each, &demand.resources, order.nodes) {
         Some(why) => Err(failed(format!("Job violates accounting/QOS policy: {why}"))),

@@ -123,6 +123,12 @@ pub struct WhatIf {
     /// Limits for each person, by commas, e.g. gpus=8,cores=64,memory=256G
     #[arg(long, value_name = "LIMIT=N", value_delimiter = ',', value_parser = limit)]
     pub each: Vec<(String, u32)>,
+    /// Let preemptible jobs exceed the limits for each person
+    #[arg(long)]
+    pub lend: bool,
+    /// End jobs whose GPUs are idle this long while another job waits; a job is idle after the time in its column `GpuBusy`
+    #[arg(long, value_name = "TIME")]
+    pub reclaim_idle: Option<Seconds>,
     /// Make the matching jobs preemptible, e.g. QOS=scavenger or JobName=sweep,User=ann; may be repeated
     #[arg(long, value_name = "COLUMN=VALUE")]
     pub preemptible: Vec<String>,

@@ -68,6 +68,16 @@ impl Label {
 
         let of_cores = order.mem_per_cpu_mib.map(|mib| mib.saturating_mul(resources.cores.max(1).into()));
         resources.memory_mib = order.mem_per_node_mib.or(of_cores).unwrap_or(resources.memory_mib);
+
+        // A job stays divisible only while its cores and GPUs follow from its ranks.
+        let has_gpus_per_node = resources.gpus > 0 && order.rare().gpus_per_task.is_none();
+        let cores_per_rank = order.cpus_per_task.unwrap_or(1);
+        demand.ranks.take_if(|ranks| {
+            has_gpus_per_node || ranks.count.saturating_mul(cores_per_rank) != resources.cores
+        });
+        if let Some(ranks) = &mut demand.ranks {
+            ranks.is_memory_per_machine = order.mem_per_node_mib.is_some();
+        }
         true
     }
 }

@@ -60,6 +60,9 @@ pub struct JobUse {
     #[serde(rename = "peakMiB")]
     pub peak_mib: Option<u64>,
     pub gpu_percent: Option<u64>,
+    /// Warnings about running tasks that may be ended because they leave their GPUs idle.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub idle: Vec<String>,
 }
 
 impl fmt::Display for JobUse {

@@ -37,6 +37,11 @@ pub struct Partition {
     pub of_machines: bool,
     /// Whether the pool accepts multi-node jobs.
     pub takes_wide: bool,
+    /// Whether a job's ranks can be divided among the machines when it starts.
+    pub divides_ranks: bool,
+    /// The pool's rules of these names.
+    pub lends: bool,
+    pub preemptible_qos: Vec<String>,
     pub default_time_s: Option<u64>,
     pub max_time_s: Option<u64>,
     pub hosts: Vec<Host>,

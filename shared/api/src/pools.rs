@@ -14,3 +14,8 @@ pub struct PoolView {
     pub is_default: bool,
     pub rules: PoolRules,
 }
+
+/// The path at which an operator posts `true` to exempt a job from its pool's rule for idle GPUs. `job` is the URL-encoded job id.
+pub fn may_idle_path(job: &str) -> String {
+    format!("/lote/jobs/{job}/may-idle")
+}

@@ -3,7 +3,7 @@
 //! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing fields.
 
 use crate::filter::Cursor;
-use lote_types::model::{HostChoice, JobState, RestartCause, TaskState};
+use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
 use lote_types::protocol::delivery::ResultsReport;
 use lote_types::spec::StartConditions;
 use lote_types::spec::slurm::steps::ReportedSteps;
@@ -99,6 +99,14 @@ pub struct JobView {
     pub after: Vec<u64>,
     /// The time when the job's reserved machines become free. Without a reservation, the job's earliest allowed start.
     pub starts_at: Option<u64>,
+    /// When the job's holds, dependencies and begin time had ended, if that was after its submission.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eligible: Option<u64>,
+    /// Set if the job's tasks may be divided among machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ranks: Option<Ranks>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preemptible: bool,
     /// Whether another job in the pool has a reservation of machines while this job has no reservation.
     pub is_behind: bool,
     /// Whether the job was submitted with `--no-requeue`.
@@ -143,11 +151,17 @@ pub struct TaskView {
     pub is_ending: bool,
     /// Why the task failed; `None` if it has not failed.
     pub result: Option<FailureCause>,
+    /// Whether the task ended for good to make room for another job.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preempted: bool,
     pub exit_code: Option<i32>,
     pub host: Option<String>,
     /// All hosts of a multi-node task.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
+    /// The task's resources on each of `hosts`, if its ranks were divided among them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<Resources>,
     /// The number of cores, if the task uses its machines exclusively.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cores: Option<u32>,

@@ -29,6 +29,7 @@ pub fn failure<'a>(code: &'a str, message: &str) -> &'a str {
     match code {
         "TaskEnded" if message == FailureInfo::wall_clock().message => "time limit",
         "TaskEnded" if message == FailureInfo::ended_by_user().message => "cancelled",
+        "TaskEnded" if message == FailureInfo::idle().message => "idle GPUs",
         "TaskEnded" => "ended",
         "TaskOverMemory" => "out of memory",
         "FailureExitCode" => "error",

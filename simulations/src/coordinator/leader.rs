@@ -517,6 +517,7 @@ impl Coordinator {
         }
         for decision in decisions {
             match &decision {
+                Decision::MakeRoom { .. } if world.is_sabotaged(Sabotage::MakeNoRoom) => continue,
                 Decision::Preempt { attempts, .. } | Decision::MakeRoom { attempts, .. } => {
                     world.counts.put_back += attempts.len() as u64
                 }
@@ -528,7 +529,7 @@ impl Coordinator {
                     self.decide(world, |core, _, cluster| core.tell(cluster, node, message));
                     continue;
                 }
-                Decision::Assign { .. } | Decision::AssignGang { .. } => {}
+                Decision::Assign { .. } | Decision::AssignGang { .. } | Decision::AssignParts { .. } => {}
             }
             let command = self.led().and_then(|(cluster, _)| decision.command(cluster));
             let waiter = Waiter::Group { pool, generation, decision };

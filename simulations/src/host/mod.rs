@@ -435,7 +435,11 @@ impl WorkerEnvironment<'_> {
                     self.world.oracle.whole_gangs.needs(AttemptRef { task, ..attempt }, attempt);
                 }
                 self.world.oracle.gangs.coordinates(AttemptRef { task, ..attempt }, attempt);
+                self.world.oracle.gangs.holds_cores(attempt, work.launch.grant.resources.cores);
                 lifetime = lifetime.without_end();
+            }
+            Part::Application if job.ranks > 0 => {
+                self.world.oracle.gangs.gathered_in_parts(attempt, job.cores)
             }
             Part::Application => self.world.oracle.gangs.gathered(attempt, job.instances),
         }

@@ -5,6 +5,7 @@
 //! exits, contexts) and the node journals.
 
 mod download;
+mod idling;
 
 use self::download::Download;
 use super::keeper::Exit;
@@ -19,6 +20,7 @@ use lote_shared::protocol::host::{
     Frame, Hello, HostMessage, LeaderMessage, Lease, Part, TaskLaunch, Welcome,
 };
 use lote_shared::protocol::session::{Accept, Acks, LeaseClock, Limits, Resume, Session};
+use lote_worker::attempt::idle::IdleWatch;
 use lote_worker::attempt::machine::{self, AttemptMachine, Input, Plan, ProcessEnd};
 use lote_worker::keeper::wire::{LEASE_OVER, SpawnError};
 use lote_worker::node::machine::{Effect, NodeMachine, Now, Work};
@@ -52,6 +54,7 @@ pub enum Timer {
     /// The coordination command of a multi-node task exits with 0; ignored if the attempt has ended.
     Returned(AttemptRef),
     AttemptTick(AttemptRef),
+    LookIfIdle(AttemptRef),
     /// A piece of a large file arrives.
     Piece(u64),
     LookAtSource(u64),
@@ -92,6 +95,7 @@ pub struct Context {
 struct Running {
     context: Context,
     machine: AttemptMachine,
+    idle: Option<IdleWatch>,
 }
 
 /// The node and the finished attempts that one message reports; stored until the leader acknowledges the message.
@@ -216,10 +220,11 @@ impl Worker {
         let attempt = work.launch.attempt;
         self.nodes.get_mut(node)?.machine.on_adopted(work, *started);
         let machine = AttemptMachine::adopt(plan_of(&work.launch), started.ms, self.now(bench).ms);
-        self.attempts.insert(attempt, Box::new(Running { context, machine }));
+        self.attempts.insert(attempt, Box::new(Running { context, machine, idle: None }));
         bench.world.counts.adopted += 1;
         self.set_attempt_timer(bench, attempt);
         self.wait_for_coordination(bench, attempt);
+        self.watch_idleness(bench, attempt);
         Some(attempt)
     }
 
@@ -508,6 +513,7 @@ impl Worker {
                     self.attempt_input(bench, attempt, Input::Coordinated);
                 }
             }
+            Timer::LookIfIdle(attempt) => self.look_if_idle(bench, attempt, None),
             Timer::Piece(token) => self.piece(bench, token),
             Timer::LookAtSource(pull) => self.look_at_source(bench, pull),
             Timer::AttemptTick(attempt) => self.attempt_input(bench, attempt, Input::Tick),
@@ -541,6 +547,9 @@ impl Worker {
                 }
                 Effect::Start(work) => self.start_attempt(bench, node, work),
                 Effect::Kill { attempt, reason } => self.attempt_input(bench, attempt, Input::Kill(reason)),
+                Effect::ConfirmIdle { attempt, question } => {
+                    self.look_if_idle(bench, attempt, Some(question))
+                }
                 Effect::LastTry { attempt, last_try } => {
                     self.attempt_input(bench, attempt, Input::LastTry(last_try));
                 }
@@ -592,7 +601,7 @@ impl Worker {
         let (attempt, started) = (work.launch.attempt, self.now(bench));
         let (machine, effects) = AttemptMachine::start(plan_of(&work.launch), started.ms);
         let context = Context { node, work, started };
-        self.attempts.insert(attempt, Box::new(Running { context, machine }));
+        self.attempts.insert(attempt, Box::new(Running { context, machine, idle: None }));
         self.attempt_effects(bench, attempt, effects);
     }
 
@@ -626,6 +635,7 @@ impl Worker {
                     bench.spawn(running.context.clone());
                     self.set_attempt_timer(bench, attempt);
                     self.wait_for_coordination(bench, attempt);
+                    self.watch_idleness(bench, attempt);
                 }
                 machine::Effect::EndProcess { grace_ms } => {
                     bench.with_keeper(|keeper, clock_ms| keeper.end(clock_ms, attempt, grace_ms));

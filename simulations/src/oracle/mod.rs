@@ -3,6 +3,8 @@
 //! Every replica can check the state's own invariants (`coordinator::state::invariants`). The oracle also checks
 //! properties that need a global view: which processes really ran, and which writes were acknowledged.
 
+mod borrowers_give_way;
+mod busy_tasks_stay;
 mod dependencies_run_in_order;
 mod gangs_start_together;
 mod gangs_succeed_whole;
@@ -23,6 +25,8 @@ use std::fmt;
 
 pub use reads_are_linearizable::TaskTally;
 
+use borrowers_give_way::Borrowers;
+use busy_tasks_stay::Pauses;
 use dependencies_run_in_order::Dependencies;
 use gangs_start_together::Gangs;
 use gangs_succeed_whole::WholeGangs;
@@ -66,6 +70,8 @@ pub struct Oracle {
     pub restarts: Restarts,
     shares: Shares,
     promise: Promise,
+    borrowers: Borrowers,
+    pub pauses: Pauses,
     /// The log index at which the state was last checked.
     looked_at: u64,
 }
@@ -190,6 +196,7 @@ impl Oracle {
             if let Some(task) = cluster.task(key) {
                 self.dependencies.changed(task, matches!(task.place, TaskPlace::Completed { .. }));
                 self.note(at_ms, "gangs_succeed_whole", self.whole_gangs.changed(task));
+                self.note(at_ms, "busy_tasks_stay", self.pauses.changed(task));
             }
             let result = self.results.changed(key, cluster.task(key));
             self.note(at_ms, "results_are_true", result);
@@ -211,6 +218,8 @@ impl Oracle {
         self.looked_at = index;
         let result = self.promise.look(cluster);
         self.note(at_ms, "overdue_jobs_start", result);
+        let result = self.borrowers.look(cluster);
+        self.note(at_ms, "borrowers_give_way", result);
         self.note(at_ms, "claims_fit_their_machines", overdue_jobs_start::check_claims(cluster));
         if let Err(violation) = self.watch.look(cluster) {
             self.violated(at_ms, violation.invariant, violation.what);

@@ -300,6 +300,7 @@ impl FakeSession<'_> {
             | LeaderMessage::Reboot { .. }
             | LeaderMessage::Forget { .. }
             | LeaderMessage::SlurmJobsEnded { .. }
+            | LeaderMessage::ConfirmIdle { .. }
             | LeaderMessage::JobsEnded { .. } => {}
         }
     }

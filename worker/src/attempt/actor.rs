@@ -6,6 +6,7 @@
 
 mod admission;
 mod ending;
+mod idling;
 mod launching;
 mod preparing;
 mod seating;
@@ -14,6 +15,7 @@ mod snapshot;
 mod variables;
 mod watching;
 
+pub use self::idling::ConfirmIdle;
 pub use super::keys::{AttemptName, key, parse_key};
 use super::machine::{AttemptMachine, Effect, Effects, Input, Plan};
 use super::upload::{Reader, UploadContext};
@@ -158,6 +160,7 @@ pub struct AttemptActor {
     /// The background future that sends new output lines to the submitter's folder.
     following: Option<SpawnHandle>,
     admission: admission::Admission,
+    idling: Option<Box<idling::Idling>>,
     done: bool,
 }
 
@@ -241,6 +244,7 @@ impl AttemptActor {
             sent_files_verdict: None,
             following: None,
             admission: admission::Admission::default(),
+            idling: None,
             done: false,
         })
     }
@@ -589,6 +593,7 @@ impl Actor for AttemptActor {
             self.watch_mark(ctx);
             self.watch_container(ctx);
             self.watch_terminal();
+            self.watch_idleness(ctx);
             self.follow_output(ctx);
         } else if let AttemptSubject::Task(work) = &self.subject
             && let Some(&Assignment { restarts, cause: Some(cause), .. }) =

@@ -46,6 +46,17 @@ pub struct Plan {
     pub is_subtask: bool,
 }
 
+impl Plan {
+    /// Whether the process gets its warning signal before it is ended for this reason.
+    fn warns_of(&self, reason: KillReason) -> bool {
+        match reason {
+            KillReason::Requeued => self.warns_of_requeue,
+            KillReason::Idle => self.warn_before_ms.is_some(),
+            KillReason::Fenced | KillReason::Ended => false,
+        }
+    }
+}
+
 /// How the process ended, or why it never started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessEnd {
@@ -276,8 +287,8 @@ impl AttemptMachine {
             }
             (_, Input::Tick) => self.tick(now_ms),
             (Step::Running, Input::Kill(KillReason::Requeued)) if self.requeue_ms.is_some() => Effects::new(),
-            (Step::Running, Input::Kill(KillReason::Requeued))
-                if self.plan.warns_of_requeue && self.ending.is_none() && !self.is_warned =>
+            (Step::Running, Input::Kill(reason))
+                if self.plan.warns_of(reason) && self.ending.is_none() && !self.is_warned =>
             {
                 let warning_ms = self.plan.warn_before_ms.unwrap_or(0).min(REQUEUE_WARNING_MAX_MS);
                 (self.ending, self.requeue_ms) = (Some(Ending::Killed), Some(now_ms + warning_ms));

@@ -16,6 +16,7 @@ pub mod directories;
 pub mod environment;
 pub mod fetch;
 pub mod http;
+pub mod idle;
 mod keys;
 mod laying;
 mod login;

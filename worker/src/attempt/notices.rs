@@ -27,6 +27,9 @@ impl RunEnd<'_> {
             (AttemptOutcome::Killed { exit_code: Some(_) }, Some(KillReason::Ended)) => {
                 format!("{cancelled} ***")
             }
+            (AttemptOutcome::Killed { .. }, Some(KillReason::Idle)) => {
+                format!("{cancelled} DUE TO PREEMPTION *** It left its GPUs idle while another job waited.")
+            }
             (AttemptOutcome::WallClock { .. }, _) => {
                 let (run, limit) = (duration(self.run_ms), duration(self.limit_ms?));
                 format!(
@@ -57,6 +60,7 @@ impl RunEnd<'_> {
             }
             (AttemptOutcome::OverMemory { .. }, _) => (FAILURE, "Failed, OUT_OF_MEMORY".into()),
             (_, Some(KillReason::Ended)) => (FAILURE, "Ended, CANCELLED".into()),
+            (_, Some(KillReason::Idle)) => (FAILURE, "Ended, PREEMPTED".into()),
             (_, Some(KillReason::Requeued)) => (&[Event::Requeue], "Requeued".into()),
             _ => (&[Event::Requeue, Event::Fail], "Interrupted".into()),
         };

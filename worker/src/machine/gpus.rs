@@ -11,6 +11,8 @@ pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
 const BY_PLACE: &str = "PCI_BUS_ID";
 const IDLE_AFTER_MS: u64 = 3_600_000;
+/// An older reading says nothing about the load now.
+const READING_VALID_MS: u64 = 30_000;
 
 /// A GPU as its driver knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -190,6 +192,16 @@ impl Gpus {
             GpuUse { name: gpu.name.clone(), load_percent, used_mib, all_mib, idle_ms: gpu.idle_ms() }
         };
         self.held_by(holder).map(used).collect()
+    }
+
+    /// How long a task has used none of its GPUs; 0 if the load of one is unknown.
+    pub(super) fn unused_ms(&self, holder: Holder, now_ms: u64) -> u64 {
+        let unused_ms = |gpu: &Gpu| {
+            let is_idle =
+                gpu.reading.load_percent == Some(0) && now_ms.saturating_sub(gpu.read_ms) < READING_VALID_MS;
+            if is_idle { now_ms.saturating_sub(gpu.busy_ms) } else { 0 }
+        };
+        self.held_by(holder).map(unused_ms).min().unwrap_or(0)
     }
 
     pub fn mean_load_of(&self, holder: Holder) -> Option<u64> {

@@ -8,8 +8,8 @@ use super::log::NodeLog;
 use super::machine::{Effect, NodeMachine, Now, Work};
 use super::retention::DirectoryName;
 use crate::attempt::actor::{
-    AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, Done, Progress, key,
-    unnameable,
+    AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, ConfirmIdle, Done, Progress,
+    key, unnameable,
 };
 use crate::attempt::directories;
 use crate::attempt::machine::{Input, ProcessEnd};
@@ -187,6 +187,11 @@ impl NodeActor {
                 }
                 Effect::Regrant(grant) => self.set_grant(*grant),
                 Effect::Kill { attempt, reason } => self.feed(attempt, Input::Kill(reason)),
+                Effect::ConfirmIdle { attempt, question } => {
+                    if let Some(actor) = self.attempts.get(&attempt) {
+                        signal(actor, ConfirmIdle(question));
+                    }
+                }
                 Effect::LastTry { attempt, last_try } => self.feed(attempt, Input::LastTry(last_try)),
                 Effect::WallClock { attempt, wall_clock_ms } => {
                     self.feed(attempt, Input::WallClock { wall_clock_ms });

@@ -86,6 +86,19 @@ impl Terminals {
         });
     }
 
+    /// How long ago somebody typed in an attempt's terminal; `None` if nobody has.
+    pub fn since_typing_ms(&self, key: &str) -> Option<u64> {
+        let typed = self.open.lock().get(key)?.state.lock().typed?;
+        typed.elapsed().as_millis().try_into().ok()
+    }
+
+    /// Shows a line from Lote in an attempt's terminal, if it has one.
+    pub fn notify(&self, key: &str, text: &str) {
+        let Some(terminal) = self.open.lock().get(key).cloned() else { return };
+        terminal.state.lock().screen.write(format!("\r\nlote: {text}\r\n").as_bytes());
+        terminal.news.send_replace(());
+    }
+
     async fn descriptor(&self, key: &str) -> Option<AsyncFd<OwnedFd>> {
         let (began, mut pause) = (Instant::now(), Duration::from_millis(1));
         while began.elapsed() < FOUND_WITHIN {
@@ -128,6 +141,7 @@ struct State {
     screen: Screen,
     /// Since when the terminal has had no viewer.
     alone_since: Option<Instant>,
+    typed: Option<Instant>,
 }
 
 impl State {
@@ -158,7 +172,11 @@ impl Terminal {
     fn new(signal: Signal) -> Terminal {
         Terminal {
             descriptor: SetOnce::new(),
-            state: Mutex::new(State { screen: Screen::new(), alone_since: Some(Instant::now()) }),
+            state: Mutex::new(State {
+                screen: Screen::new(),
+                alone_since: Some(Instant::now()),
+                typed: None,
+            }),
             news: watch::Sender::new(()),
             moved: Notify::new(),
             signal: Mutex::new(signal),
@@ -270,6 +288,7 @@ pub struct Keyboard {
 
 impl Keyboard {
     pub async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
+        self.terminal.state.lock().typed = Some(Instant::now());
         let descriptor = self.terminal.descriptor.wait().await;
         while !bytes.is_empty() {
             let write = descriptor

@@ -37,6 +37,8 @@ impl EnclosingJob {
             variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
         let members = hosts::members();
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
+        let first_cores =
+            members.first().map(|first| first.node.cores).filter(|cores| *cores > 0).unwrap_or(cores);
         let others = members.iter().skip(1).map(|member| match member.node.cores {
             0 => JobNode { cores, ..member.node.clone() },
             _ => member.node.clone(),
@@ -48,7 +50,7 @@ impl EnclosingJob {
             name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
             user,
             address: addresses.split(';').next()?.to_owned(),
-            nodes: [JobNode { host: hosts::own_name(), cores, gpus: own_resources().1 }]
+            nodes: [JobNode { host: hosts::own_name(), cores: first_cores, gpus: own_resources().1 }]
                 .into_iter()
                 .chain(others)
                 .collect(),

@@ -1,7 +1,8 @@
 //! Decides on which machines, cores and GPUs of its job a step runs. Pure.
 
-use lote_shared::spec::slurm::variables::spread;
+use lote_shared::spec::slurm::variables::{spread, spread_within};
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
@@ -119,8 +120,8 @@ pub struct StepShape {
 impl StepDemand {
     /// Divides the step's tasks into one part per node. Fails if the job could never run the step.
     pub fn shape(&self, nodes: &[JobNode]) -> Result<StepShape, String> {
-        let candidates = self.candidates(nodes)?;
-        let parts = self.parts(nodes, &candidates)?;
+        let mut candidates = self.candidates(nodes)?;
+        let parts = self.parts(nodes, &mut candidates)?;
         let counts = counts(&parts);
         if let Some(count) = counts.iter().find(|count| **count > TASKS_PER_NODE_MAX) {
             return Err(format!("{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"));
@@ -172,7 +173,8 @@ impl StepDemand {
         }
     }
 
-    fn parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
+    /// Returns the part of each rank, and drops the candidates that are too small.
+    fn parts(&self, nodes: &[JobNode], candidates: &mut Vec<usize>) -> Result<Vec<u32>, String> {
         let size = match self.distribution {
             Distribution::Arbitrary => return self.listed_parts(nodes, candidates),
             Distribution::Block => TASKS_MAX,
@@ -195,7 +197,9 @@ impl StepDemand {
         if tasks > TASKS_MAX {
             return Err(format!("{tasks} tasks; a step has at most {TASKS_MAX}"));
         }
-        let (mut left, mut parts) = (spread(tasks, width.min(tasks)), Vec::new());
+
+        let mut left = self.tasks_of_parts(nodes, candidates, tasks, width.min(tasks));
+        let mut parts = Vec::new();
         while parts.len() < tasks as usize {
             for (part, left) in (0..).zip(&mut left) {
                 let now = size.min(*left);
@@ -204,6 +208,36 @@ impl StepDemand {
             }
         }
         Ok(parts)
+    }
+
+    /// Divides the tasks among `width` nodes: evenly if enough candidates have the cores for that, and else by the cores of the largest.
+    fn tasks_of_parts(
+        &self,
+        nodes: &[JobNode],
+        candidates: &mut Vec<usize>,
+        tasks: u32,
+        width: u32,
+    ) -> Vec<u32> {
+        let room =
+            |node: &usize| nodes[*node].cores / self.cores_per_task.or(self.job_cores_per_task).unwrap_or(1);
+        let is_large = |node: &usize| room(node) >= tasks.div_ceil(width);
+        if candidates.iter().filter(|node| is_large(node)).count() >= width as usize {
+            candidates.retain(is_large);
+            return spread(tasks, width);
+        }
+
+        let are_equal = candidates.iter().map(room).min() == candidates.iter().map(room).max();
+        if are_equal || self.tasks_per_node.is_some() {
+            return spread(tasks, width);
+        }
+
+        candidates.sort_by_key(|node| Reverse(room(node)));
+        candidates.truncate(width as usize);
+        if self.nodes.is_none() && self.hosts.is_empty() {
+            candidates.retain(|node| room(node) > 0);
+        }
+        candidates.sort_unstable();
+        spread_within(tasks, &candidates.iter().map(|node| room(node).max(1)).collect::<Vec<_>>())
     }
 
     fn listed_parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
@@ -262,5 +296,27 @@ impl StepShape {
         chosen.truncate(self.needs.len());
         chosen.sort_unstable();
         chosen.into_iter().zip(&self.needs).map(|(node, need)| claim(node, need)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_follows_the_cores_of_unequal_nodes() {
+        let nodes = [1, 5, 2].map(|cores| JobNode { cores, ..JobNode::default() });
+        let tasks = |count| StepDemand { tasks: Some(count), ..StepDemand::default() };
+        for (demand, expected) in [
+            (tasks(8), vec![(0, 1), (1, 5), (2, 2)]),
+            (tasks(3), vec![(0, 1), (1, 1), (2, 1)]),
+            (StepDemand { nodes: Some((1, 1)), ..tasks(4) }, vec![(1, 4)]),
+            (StepDemand { nodes: Some((2, 2)), ..tasks(7) }, vec![(1, 5), (2, 2)]),
+            (StepDemand { cores_per_task: Some(2), ..tasks(3) }, vec![(1, 2), (2, 1)]),
+        ] {
+            let shape = demand.shape(&nodes).unwrap();
+            let chosen = shape.place(&nodes, &[]).unwrap().into_iter().map(|claim| claim.node);
+            assert_eq!(chosen.zip(counts(&shape.parts)).collect::<Vec<_>>(), expected, "{demand:?}");
+        }
     }
 }

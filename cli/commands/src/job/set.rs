@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};
+use lote_api::pools::may_idle_path;
 use lote_api::retry::Runs;
 use lote_client::jobs::{change_needs, reference, runs};
 use lote_client::options::{ClientOptions, client};
@@ -38,6 +39,9 @@ pub struct Set {
     /// Keep the job forever, regardless of `lote job retention`
     #[arg(long)]
     keep: Option<bool>,
+    /// Exempt the job from its pool's --reclaim-idle; for operators
+    #[arg(long)]
+    may_idle: Option<bool>,
     #[command(flatten)]
     common: ClientOptions,
 }
@@ -87,8 +91,8 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
     let patch = set.patch();
     let needs = set.size.with_time_limit(set.task_time_limit);
     ensure!(
-        !patch.is_empty() || !needs.is_empty(),
-        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, --cores, --memory, --gpus, --share or --keep"
+        !patch.is_empty() || !needs.is_empty() || set.may_idle.is_some(),
+        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, --cores, --memory, --gpus, --may-idle, --share or --keep"
     );
 
     let client = client(&set.common)?;
@@ -104,6 +108,10 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
     }
 
     let mut changed = json!(patch);
+    if let Some(may_idle) = set.may_idle {
+        client.post(&may_idle_path(&part(&job)), &json!(may_idle)).await?;
+        changed["mayIdle"] = may_idle.into();
+    }
     if !needs.is_empty() {
         changed["needs"] = json!(needs);
         notes.extend(

@@ -235,6 +235,7 @@ fn waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
 
 fn job_notes(job: &JobDetails, used: Option<JobUse>) -> Vec<String> {
     let mut lines = Vec::new();
+    lines.extend(used.iter().flat_map(|used| &used.idle).map(|warning| one_line(warning)));
     lines.extend(used.filter(|used| used.measured > 0).map(|used| used.to_string()));
     lines.extend(job.turn.clone());
     lines

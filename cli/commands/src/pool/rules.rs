@@ -63,6 +63,15 @@ pub struct Set {
     /// Cores that tasks without GPUs must leave for each free GPU of a machine, or `none`
     #[arg(long, value_name = "N", value_parser = cores)]
     keep_cores_per_gpu: Option<Rule<u32>>,
+    /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false` takes that back
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    lend: Option<bool>,
+    /// Values of Slurm's --qos that make a job preemptible, by commas, or `none`
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    preemptible_qos: Option<Vec<String>>,
+    /// End a task whose GPUs have been idle this long, if that lets another job start, e.g. 2h, or `none`
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    reclaim_idle: Option<Rule<u32>>,
     /// Waiting time after which a job goes ahead of the fair-share order; `none` means one day
     #[arg(long, value_name = "TIME", value_parser = time)]
     overdue: Option<Rule<u32>>,
@@ -88,6 +97,9 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
         max_time_s: set.max_time.map(|rule| rule.0),
         memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
         keep_cores_per_gpu: set.keep_cores_per_gpu.map(|rule| rule.0),
+        lends: set.lend,
+        preemptible_qos: set.preemptible_qos.map(|names| if names == ["none"] { Vec::new() } else { names }),
+        reclaim_idle_s: set.reclaim_idle.map(|rule| rule.0),
         overdue_s: set.overdue.map(|rule| rule.0),
         if_cut_off: set.if_cut_off.map(|rule| rule.0),
         wait_s: set.wait_for_machine.map(|rule| rule.0),
@@ -117,13 +129,23 @@ fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
         Some(IfCutOff::Stop) => "stop",
         None => "run for people and Slurm's commands, stop for others",
     };
-    format!(
-        "pool {pool}{}\n  default time limit: {}\n  longest time limit: {}\n  memory for a core:  {memory}\n  cores kept per GPU: {kept_cores}\n  overdue after:      {}\n  if cut off:         {cut_off}\n  wait for a machine: {}\n  private /tmp:       {}",
-        if *is_default { ", the default" } else { "" },
-        time(rules.default_time_s),
-        time(rules.max_time_s),
-        time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S))),
-        time(rules.wait_s.or(Some(PoolRules::WAIT_S))),
-        if rules.private_tmp { "yes" } else { "no" }
-    )
+    let yes_or_no = |rule: bool| if rule { "yes" } else { "no" }.to_owned();
+    let qos =
+        if rules.preemptible_qos.is_empty() { "none".to_owned() } else { rules.preemptible_qos.join(",") };
+
+    let rows = [
+        ("default time limit:", time(rules.default_time_s)),
+        ("longest time limit:", time(rules.max_time_s)),
+        ("memory for a core:", memory),
+        ("cores kept per GPU:", kept_cores),
+        ("overdue after:", time(rules.overdue_s.or(Some(PoolRules::OVERDUE_S)))),
+        ("if cut off:", cut_off.to_owned()),
+        ("wait for a machine:", time(rules.wait_s.or(Some(PoolRules::WAIT_S)))),
+        ("private /tmp:", yes_or_no(rules.private_tmp)),
+        ("lends:", yes_or_no(rules.lends)),
+        ("preemptible QOS:", qos),
+        ("reclaims idle GPUs:", time(rules.reclaim_idle_s)),
+    ];
+    let lines = rows.map(|(name, value)| format!("\n  {name:20}{value}")).concat();
+    format!("pool {pool}{}{lines}", if *is_default { ", the default" } else { "" })
 }

@@ -57,18 +57,24 @@ impl JobNeeds {
         }
     }
 
-    /// Whether the host is large enough for a task, as far as its size is known.
+    /// Whether the host is large enough for a task or one of its ranks, as far as its size is known.
     pub fn fits(&self, host: &HostSight) -> bool {
         let size = &host.size;
         let gpu_types = size.gpu_type.as_ref().zip(self.demand.gpu_type.as_ref());
-        size.resources.is_none_or(|has| self.demand.resources.fit_in(&has))
+        let whole = self.demand.resources;
+        let least = self.demand.ranks.map_or(whole, |ranks| ranks.part(&whole, 1));
+        size.resources.is_none_or(|has| least.fit_in(&has))
             && size.slots.is_none_or(|slots| self.slots <= slots)
             && gpu_types.is_none_or(|(name, wanted)| is_gpu_type(name, wanted))
     }
 
     /// Whether a task could run on these hosts alone.
     pub fn has_enough<'a>(&self, hosts: impl Iterator<Item = &'a HostSight>) -> bool {
-        hosts.filter(|host| self.fits(host)).count() >= self.machines
+        let fitting = hosts.filter(|host| self.fits(host));
+        let Some(ranks) = self.demand.ranks else { return fitting.count() >= self.machines };
+        ranks
+            .machines_needed(&self.demand.resources, fitting.filter_map(|host| host.size.resources))
+            .is_some()
     }
 
     /// Chooses where the job runs. A snapshot works whatever a silent host would have said.

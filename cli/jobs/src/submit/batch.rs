@@ -3,7 +3,7 @@
 use super::Submit;
 use super::place::PlaceOptions;
 use super::resources::ResourceOptions;
-use super::slurm::JobRequest;
+use super::slurm::{JobRequest, JobSize};
 use lote_api::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::options::ClientOptions;
@@ -24,6 +24,8 @@ const CLUSTER: &str = "LOTE_DATA_DIR";
 #[derive(Debug, Default)]
 pub struct SlurmSettings {
     pub order: Order,
+    /// The job's size if its ranks may be divided when it starts. `order` has the size for the fewest machines.
+    pub divisible: Option<JobSize>,
     /// The script's name and its arguments.
     pub command: Vec<String>,
     /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the output.
@@ -86,6 +88,19 @@ fn folder() -> Option<PathBuf> {
 }
 
 impl SlurmSettings {
+    /// Leaves the number of machines to the cluster. A job in a snapshot keeps the fewest, because its machines share no files.
+    pub(super) fn allow_division(&self, submission: &mut Submission) {
+        if submission.snapshot.is_none()
+            && let Some(JobSize { resources, order }) = &self.divisible
+            && let Some(sent) = submission.process.slurm.as_deref_mut()
+        {
+            sent.nodes = order.nodes;
+            sent.gpus = order.gpus;
+            *sent = std::mem::take(sent).with_size_of(order);
+            submission.request = resources.request();
+        }
+    }
+
     pub(super) fn complete(&self, submission: &mut Submission) {
         let own = |limit: &Limit| (*limit, rustix::process::getrlimit(limit.resource()).current);
         submission.process.limits = self.limits.iter().map(own).collect();

@@ -373,6 +373,9 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if destination.place.is_here() {
         folder::arrange(client, &submit.bringing, person.as_ref(), &mut submission).await?;
     }
+    if let Some(batch) = &submit.batch {
+        batch.allow_division(&mut submission);
+    }
 
     let id = submission.id.clone();
     let count = submission.tasks.count();

@@ -1,7 +1,7 @@
 //! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
 use lote_api::needs::GpuRequest;
-use lote_shared::model::{Demand, HostChoice, Resources};
+use lote_shared::model::{Demand, HostChoice, Ranks, Resources};
 pub use lote_shared::typed::Memory;
 use std::str::FromStr;
 
@@ -74,6 +74,9 @@ pub struct ResourceOptions {
     /// Limits that each task counts against while it runs (`lote limit set NAME N`)
     #[arg(long, value_name = "LIMIT", value_delimiter = ',')]
     pub needs: Vec<String>,
+    /// Only Slurm's commands set this.
+    #[arg(skip)]
+    pub ranks: Option<Ranks>,
 }
 
 impl ResourceOptions {
@@ -107,6 +110,7 @@ impl ResourceOptions {
             gpu_type: gpus.as_ref().and_then(|gpus| gpus.of_type.clone()),
             is_exclusive: self.exclusive,
             is_preemptible: self.preemptible,
+            ranks: self.ranks,
         };
         (request != Demand::default()).then_some(request)
     }

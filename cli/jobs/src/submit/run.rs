@@ -103,7 +103,9 @@ pub async fn begin(
             follow::task::started(client, &job, "1").await?;
         }
         // Wait for the real start: a multi-node task counts as running while its machines are still connecting.
-        if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1) {
+        if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1 || batch.divisible.is_some())
+            || submit.wants.ranks.is_some()
+        {
             client.jobs_once_started(query, |_, _| true).await?;
         }
         Ok(())

@@ -64,13 +64,14 @@ const REFUSED: [(&str, &str); 6] = [
     ("wrap", "write the command into the script"),
 ];
 /// The command's own options for some directives that it does not follow.
-const EQUIVALENTS: [(&str, &str); 7] = [
+const EQUIVALENTS: [(&str, &str); 8] = [
     ("constraint", "--label"),
     ("mail-type", "--notify"),
     ("mail-user", "--notify"),
     ("nodelist", "--host"),
     ("signal", "--signal"),
     ("partition", "--pool"),
+    ("qos", "--preemptible, for a scavenger QOS"),
     ("wait", "--wait"),
 ];
 

@@ -90,7 +90,7 @@ fn values(
     let facts = JobFacts {
         job_id: job_id.to_owned(),
         array_ids: is_array.then(|| ("$AZ_BATCH_JOB_ID".to_owned(), "$AZ_BATCH_TASK_ID".to_owned())),
-        cores_per_node: submit.wants.cores,
+        cores_per_node: Vec::from_iter(submit.wants.cores),
         gpus_per_node: submit.wants.gpu_count(),
     };
     Ok(variables::of_request(&order, facts))

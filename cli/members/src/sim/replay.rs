@@ -78,6 +78,8 @@ fn policy(what_if: &WhatIf) -> Policy {
         overdue_s: time(what_if.overdue),
         memory_per_core_mib: what_if.memory_per_core.map(|memory| Some(memory.mib())),
         keep_cores_per_gpu: what_if.keep_cores_per_gpu.map(Some),
+        lends: Some(what_if.lend),
+        reclaim_idle_s: time(what_if.reclaim_idle),
         ..PoolRulesPatch::default()
     };
     Policy { rules, limits: what_if.each.clone() }
@@ -89,6 +91,10 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
     if !log.ignored.is_empty() {
         eprintln!("lote: the replay ignores these columns: {}", output::one_line(&log.ignored.join(", ")));
     }
+    ensure!(
+        what_if.reclaim_idle.is_none() || log.jobs.iter().any(|job| job.busy_ms.is_some()),
+        "--reclaim-idle needs a column `GpuBusy`, which says for how long each job used its GPUs"
+    );
     if what_if.no_time_limits {
         log.jobs.iter_mut().for_each(|job| job.limit_ms = None);
     }

@@ -20,8 +20,10 @@ const MEMORY: &[&str] = &["ReqMem"];
 const GRES: &[&str] = &["AllocGRES"];
 const GRES_PER_NODE: &[&str] = &["ReqGRES"];
 const TRES: &[&str] = &["AllocTRES", "ReqTRES"];
-const KNOWN: [&[&str]; 12] =
-    [ID, USER, SUBMIT, ELIGIBLE, ELAPSED, LIMIT, CORES, NODES, MEMORY, GRES, GRES_PER_NODE, TRES];
+/// Slurm has no such column; a site adds it from its monitoring.
+const GPU_BUSY: &[&str] = &["GpuBusy"];
+const KNOWN: [&[&str]; 13] =
+    [ID, USER, SUBMIT, ELIGIBLE, ELAPSED, LIMIT, CORES, NODES, MEMORY, GRES, GRES_PER_NODE, TRES, GPU_BUSY];
 
 /// Old versions of Slurm print the number of the GPU plugin in place of its name.
 const GPU_NAMES: [&str; 2] = ["gpu", "7696487"];
@@ -96,6 +98,7 @@ impl Columns {
             submit_ms: ready.0,
             run_ms: field(ELAPSED).map(duration_ms).transpose()?.unwrap_or(0),
             limit_ms: limit.map(duration_ms).transpose()?.filter(|ms| *ms > 0),
+            busy_ms: field(GPU_BUSY).map(duration_ms).transpose()?,
             resources,
             machines,
             array: id.split_once('_').and_then(|(array, _)| array.parse().ok()),

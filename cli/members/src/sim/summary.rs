@@ -95,6 +95,10 @@ pub struct Summary {
     /// The number of jobs that a time limit from the pool's rules ended early.
     pub cut_short: usize,
     pub preemptions: u64,
+    /// The number of jobs that were ended because they left their GPUs idle.
+    pub reclaimed: usize,
+    pub shells: usize,
+    pub shells_within_minute: usize,
     /// The time of preempted runs as a part of the useful time, in GPUs if any job has GPUs, and else in cores.
     pub lost_work: f64,
     /// The time from the first submission to the end of the last job.
@@ -195,6 +199,7 @@ impl Summary {
         };
         let mut by_user = grouped(jobs, |job| job.logged.user.as_str(), str::to_owned);
         by_user.sort_by(|one, other| other.core_hours.total_cmp(&one.core_hours));
+        let shells = || jobs.iter().filter(|job| job.logged.is_interactive);
         Summary {
             machines: machines.len(),
             cores: total(|has| has.cores),
@@ -202,9 +207,13 @@ impl Summary {
             skipped,
             cut_short: jobs
                 .iter()
+                .filter(|job| !job.replayed.is_reclaimed)
                 .filter(|job| job.logged.limit_ms.is_none() && job.replayed.run_ms < job.logged.run_ms)
                 .count(),
             preemptions: jobs.iter().map(|job| u64::from(job.replayed.preemptions)).sum(),
+            reclaimed: jobs.iter().filter(|job| job.replayed.is_reclaimed).count(),
+            shells: shells().count(),
+            shells_within_minute: shells().filter(|job| job.wait_ms() <= 60_000).count(),
             lost_work: lost_work(jobs),
             span_ms,
             core_utilisation: utilisation(|has| has.cores).unwrap_or(0.0),
@@ -239,6 +248,13 @@ impl Summary {
                 self.preemptions,
                 self.lost_work * 100.0
             ));
+        }
+        if self.reclaimed > 0 {
+            sentences.push(format!("Ended because their GPUs were idle: {}.", self.reclaimed));
+        }
+        if self.shells > 0 {
+            let percent = 100.0 * self.shells_within_minute as f64 / self.shells as f64;
+            sentences.push(format!("Of {} shells, {percent:.1} % started within a minute.", self.shells));
         }
         sentences
     }

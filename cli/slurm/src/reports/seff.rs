@@ -34,7 +34,7 @@ async fn report(call: Call) -> anyhow::Result<String> {
 }
 
 fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
-    let (task, nodes) = (&row.task, row.job.order.nodes.max(1));
+    let (task, nodes) = (&row.task, row.nodes());
     let code = if row.state.is_open() { String::new() } else { format!(" (exit code {})", row.exit().code) };
     let mut lines = vec![
         format!("Job ID: {}", row.id()),

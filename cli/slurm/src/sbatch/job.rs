@@ -13,7 +13,7 @@ use lote_jobs::submit::resources::ResourceOptions;
 use lote_jobs::submit::slurm::dependency::{InvalidDependency, JobNaming};
 use lote_jobs::submit::slurm::{Directives, JobRequest, JobSize, RequestDefaults};
 use lote_shared::clock;
-use lote_shared::model::{OutputTo, PoolState};
+use lote_shared::model::{OutputTo, PoolState, Ranks, is_qos_among};
 use lote_steps::layout::Distribution;
 use std::fs;
 use std::ops::RangeInclusive;
@@ -51,6 +51,7 @@ pub async fn prepare(
         .find(|one| Some(one.pool.as_str()) == wanted && one.state == PoolState::Active);
     let pool = named.or_else(|| partition.map(|partition| partition.pool.clone()));
 
+    job.read_qos(partition);
     job.fit(&partitions, pool.as_deref(), partition)?;
     job.claim_nodes(partition);
     let mails_summary = job.check_mail(partition);
@@ -75,6 +76,9 @@ pub async fn prepare(
 pub struct JobDraft {
     pub request: JobRequest,
     pub size: JobSize,
+    /// See [`SlurmSettings::divisible`].
+    divisible: Option<JobSize>,
+    is_preemptible: bool,
     node_counts: RangeInclusive<u32>,
     uid: u32,
     user: String,
@@ -108,11 +112,33 @@ impl JobDraft {
         if let Some(distribution) = &size.order.rare().distribution {
             distribution.parse::<Distribution>().map_err(failed)?;
         }
-        Ok(JobDraft { request, size, node_counts, uid, user })
+        Ok(JobDraft { request, size, divisible: None, is_preemptible: false, node_counts, uid, user })
     }
 
     pub fn size_on(&self, nodes: u32) -> Result<JobSize, End> {
-        self.request.size_on(nodes, ResourceOptions::default()).map_err(failed)
+        let mut size = self.request.size_on(nodes, ResourceOptions::default()).map_err(failed)?;
+        size.resources.preemptible = self.is_preemptible;
+        Ok(size)
+    }
+
+    /// The job's size if the cluster may divide its tasks among at most `machines_max` machines when it starts.
+    fn size_in_parts(&self, partition: Option<&Partition>, machines_max: u32) -> Option<JobSize> {
+        let names_hosts = self.request.hosts.as_ref().is_some_and(|hosts| !hosts.names.is_empty());
+        if !partition?.divides_ranks || self.request.is_exclusive || names_hosts {
+            return None;
+        }
+
+        let ranks = Ranks { machines_max: machines_max.try_into().ok()?, ..self.request.size.ranks()? };
+        let mut size = self.size_on(1).ok()?;
+        size.resources.ranks = Some(ranks);
+        ranks.can_divide(&size.resources.request()?.resources).then_some(size)
+    }
+
+    fn read_qos(&mut self, partition: Option<&Partition>) {
+        let qos = self.size.order.qos.as_deref();
+        self.is_preemptible =
+            partition.is_some_and(|partition| is_qos_among(qos, &partition.preemptible_qos));
+        self.size.resources.preemptible = self.is_preemptible;
     }
 
     fn warn(&mut self, warning: impl Into<String>) {
@@ -141,7 +167,12 @@ impl JobDraft {
             let demand = size.resources.request().unwrap_or_default();
             machines::lack(partitions, pool, self.request.hosts.as_ref(), &demand, size.order.nodes)
         };
-        if let Some(why) = lack(&self.size) {
+        let divisible = if self.request.size.wants_fewest_nodes {
+            None
+        } else {
+            self.size_in_parts(partition, *self.node_counts.end())
+        };
+        if let Some(why) = divisible.as_ref().and_then(lack).or_else(|| lack(&self.size)) {
             let unavailable = failed(format!(
                 "Batch job submission failed: Requested node configuration is not available: {why}"
             ));
@@ -149,14 +180,22 @@ impl JobDraft {
                 return Err(unavailable);
             }
 
-            // Tasks that do not fit on the fewest machines are spread over more.
+            // Tasks that do not fit on the fewest machines are spread over more, in equal parts if possible.
             let more = self.size.order.nodes + 1..=*self.node_counts.end();
-            let fitting = more.filter_map(|nodes| self.size_on(nodes).ok()).find(|size| lack(size).is_none());
+            let sizes =
+                more.flat_map(|nodes| [self.size_on(nodes).ok(), self.size_in_parts(partition, nodes)]);
+            let fitting = sizes.flatten().find(|size| lack(size).is_none());
             self.size = fitting.ok_or(unavailable)?;
         }
+        self.divisible = divisible;
 
-        let demand = self.size.resources.request().unwrap_or_default();
-        match machines::exceeded_by(&partitions.each, &demand.resources, self.size.order.nodes) {
+        // Equal parts are rounded up, so they may need more than the ranks themselves.
+        let JobSize { resources, order } = self.divisible.as_ref().unwrap_or(&self.size);
+        let demand = resources.request().unwrap_or_default();
+        if machines::borrows(partitions, pool, &demand) {
+            return Ok(());
+        }
+        match machines::exceeded_by(&partitions.each, &demand.resources, order.nodes) {
             Some(why) => {
                 Err(failed(format!("Batch job submission failed: Job violates accounting/QOS policy: {why}")))
             }
@@ -208,6 +247,7 @@ impl JobDraft {
         SlurmSettings {
             command: [&script.program].into_iter().chain(&script.arguments).cloned().collect(),
             output: matches!(mode, SubmitMode::Batch | SubmitMode::Test).then_some(output),
+            divisible: self.divisible.clone(),
             limits: request.limits.clone(),
             warning: request.signal.as_ref().map(|signal| signal.member().clone()),
             start: request.start.clone(),

@@ -131,7 +131,9 @@ impl Group {
                 self.assignments -= 1;
                 self.dispatcher.on_assign_result(*node, tasks);
             }
-            Decision::AssignGang { task, .. } => self.dispatcher.on_gang_result(*task),
+            Decision::AssignGang { task, .. } | Decision::AssignParts { task, .. } => {
+                self.dispatcher.on_gang_result(*task)
+            }
             Decision::Preempt { .. }
             | Decision::MakeRoom { .. }
             | Decision::Evict { .. }

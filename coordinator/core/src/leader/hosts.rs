@@ -401,6 +401,13 @@ impl Hosts {
                     let message = LeaderMessage::Recall { node: *node, attempts: vec![*attempt] };
                     effects.extend(self.tell(cluster, *node, message));
                 }
+                &Event::ConfirmIdle { node, attempt, question } => {
+                    effects.extend(self.tell(
+                        cluster,
+                        node,
+                        LeaderMessage::ConfirmIdle { node, attempt, question },
+                    ));
+                }
                 Event::WallClock { node, attempt, wall_clock_ms } => {
                     let (node, attempt, wall_clock_ms) = (*node, *attempt, *wall_clock_ms);
                     let message = LeaderMessage::WallClock { node, attempt, wall_clock_ms };

@@ -117,6 +117,12 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
         HostMessage::Node { node, phase, start_task, errors } => {
             (node, vec![Action::NodeReport { node, phase, start_task, errors }])
         }
+        HostMessage::Idle { node, report } => {
+            if cluster.version() < ClusterVersion::V12 || !cluster.is_idle_news(node, &report) {
+                return MessageHandling::Nothing;
+            }
+            (node, vec![Action::IdleReport { node, report }])
+        }
         HostMessage::NodeGone { node } => (node, vec![Action::NodeGone { node }]),
         HostMessage::Rebooted { node, asked } => (node, vec![Action::NodeRebooted { node, asked }]),
     };

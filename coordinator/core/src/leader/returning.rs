@@ -171,8 +171,9 @@ pub(super) fn unheard(cluster: &Cluster, host: HostKey, has: &BTreeSet<AttemptRe
 /// Returns messages with the task's current time and retry limits if the task was ever modified, as the host may have the old limits.
 fn limits_of(cluster: &Cluster, node: NodeKey, attempt: AttemptRef) -> Vec<LeaderMessage> {
     // Skip multi-node tasks: their time limit started to count before their main command.
-    let changed =
-        |task: &&TaskRecord| task.version.modified > task.created && cluster.instances(task.key).is_none();
+    let changed = |task: &&TaskRecord| {
+        task.version.modified > task.created && cluster.subtasks_of(task.key).next().is_none()
+    };
     let Some(task) = cluster.task(attempt.task).filter(changed) else {
         return Vec::new();
     };

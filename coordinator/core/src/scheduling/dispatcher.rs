@@ -53,6 +53,8 @@ pub enum Decision {
     Assign { node: NodeKey, tasks: Vec<TaskKey> },
     /// Propose `AssignGang`, then call [`Dispatcher::on_gang_result`] whatever the result.
     AssignGang { task: TaskKey, nodes: Vec<NodeKey> },
+    /// Propose `AssignParts`, then call [`Dispatcher::on_gang_result`] whatever the result.
+    AssignParts { task: TaskKey, parts: Vec<(NodeKey, u32)> },
     /// Ask the node's host to give back attempts that it has not started: to make room for tasks of higher priority, or because another
     /// node could start them now.
     Recall { node: NodeKey, attempts: Vec<AttemptRef> },
@@ -73,6 +75,9 @@ impl Decision {
             Decision::Assign { node, tasks } => Some((of_node(node)?, Action::Assign { node, tasks })),
             Decision::AssignGang { task, nodes } => {
                 Some((of_task(task)?, Action::AssignGang { task, nodes }))
+            }
+            Decision::AssignParts { task, parts } => {
+                Some((of_task(task)?, Action::AssignParts { task, parts }))
             }
             Decision::Preempt { node, priority, attempts } => {
                 Some((of_node(node)?, Action::Preempt { node, priority, attempts }))

@@ -2,10 +2,11 @@
 //! task's main command on the primary node, both with the addresses of all nodes. Does no I/O.
 
 use super::Catalogue;
-use crate::state::{Cluster, TaskRecord};
+use crate::state::{Cluster, TaskPart, TaskRecord};
 use lote_types::model::{EnvironmentSetting, TaskKey, task_directory};
 use lote_types::protocol::host::Part;
-use lote_types::spec::TaskSpec;
+use lote_types::spec::slurm::GATHER;
+use lote_types::spec::{MultiInstance, TaskSpec};
 
 /// First port and size of the port range for a multi-node task's primary node. Nodes of one host get different ports.
 const PORTS: (u32, u32) = (6_000, 1_000);
@@ -22,6 +23,8 @@ pub struct GangMember {
     vm_size: String,
     /// The task's cores on each machine, in a pool with one node per machine.
     cores: Option<u32>,
+    /// The part on each machine, if the task is divided.
+    parts: Vec<TaskPart>,
     /// The task's directory, relative to the node's root.
     directory: String,
 }
@@ -29,7 +32,7 @@ pub struct GangMember {
 impl GangMember {
     /// Collects the data for subtask `number` (`None`: the main command) of the latest attempt. Returns `None` for a single-node task.
     pub(super) fn of(cluster: &Cluster, task: &TaskRecord, number: Option<u16>) -> Option<GangMember> {
-        cluster.instances(task.key)?;
+        cluster.subtasks_of(task.key).next()?;
         let nodes = cluster.subtasks_of(task.key).filter_map(|subtask| cluster.node(subtask.node));
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
@@ -45,12 +48,17 @@ impl GangMember {
             port: PORTS.0 + offset as u32,
             vm_size: pool.vm_size.clone(),
             cores: pool.follows_machines.then_some(cores),
+            parts: cluster
+                .subtasks_of(task.key)
+                .filter_map(|subtask| cluster.part_on(task.key, subtask.node))
+                .collect(),
             directory: task_directory(&cluster.job(task.job)?.id, &task.id),
         })
     }
 
     /// Rewrites the spec of the multi-node task into the spec that this node runs.
     pub fn shape(&self, spec: &mut TaskSpec, catalogue: &Catalogue) -> Part {
+        self.divide(spec);
         let Some(settings) = spec.multi_instance.take() else { return Part::Whole };
         let cores = self.cores.unwrap_or_else(|| catalogue.size(&self.vm_size).cores);
         let told = self.told(cores);
@@ -73,10 +81,26 @@ impl GangMember {
         Part::Coordination { task: self.task, number, common }
     }
 
+    /// Turns the spec of a divided task, which is stored for one machine, into that of a multi-node task.
+    fn divide(&self, spec: &mut TaskSpec) {
+        let Some(first) = self.parts.first() else { return };
+        let instances = self.parts.len() as u16;
+        let settings =
+            MultiInstance { instances, coordination_command: GATHER.to_owned(), common_files: Vec::new() };
+        spec.multi_instance = Some(Box::new(settings));
+
+        if let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut()) {
+            order.nodes = instances.into();
+            order.gpus = order.gpus.and(Some(first.resources.gpus));
+        }
+    }
+
     /// Returns the environment variables that tell a multi-node task about its nodes (§13.3).
     fn told(&self, cores: u32) -> [(&'static str, String); 6] {
         let primary = self.addresses.first().map(String::as_str).unwrap_or_default();
-        let with_cores = self.addresses.iter().map(|address| format!(" {address} {cores}"));
+        let cores = self.parts.iter().map(|part| part.resources.cores).chain(std::iter::repeat(cores));
+        let with_cores =
+            self.addresses.iter().zip(cores).map(|(address, cores)| format!(" {address} {cores}"));
         [
             ("AZ_BATCH_NODE_LIST", self.addresses.join(";")),
             ("AZ_BATCH_HOST_LIST", self.addresses.join(",")),

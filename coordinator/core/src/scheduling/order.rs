@@ -35,6 +35,8 @@ enum Class {
 /// A job's place in its owner's queue. The job that comes up may try to start one task. Turns are sorted by their fields, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
+    /// Whether the job would borrow beyond its owner's limit. It then goes last, or it would take back the room that it had to give up.
+    is_beyond_limit: bool,
     priority: Reverse<i16>,
     class: Class,
     is_interactive: Reverse<bool>,
@@ -98,8 +100,8 @@ pub(super) enum Verdict {
     Finished,
 }
 
-/// Sort key of a user within an account: priority and class of the user's next job, fair-share score, and the user's index.
-type UserRank = (Reverse<i16>, Class, u64, usize);
+/// Sort key of a user within an account: the first three fields of the next turn, fair-share score, and the user's index.
+type UserRank = (bool, Reverse<i16>, Class, u64, usize);
 
 struct User {
     account: AccountId,
@@ -168,6 +170,7 @@ impl<'a> Order<'a> {
         let pool =
             pools.iter().position(|view| (view.pool.account, &view.pool.id) == (account, &spec.pool))?;
         Some(Turn {
+            is_beyond_limit: false,
             priority: Reverse(spec.priority),
             class: Class::Overdue { since },
             is_interactive: Reverse(false),
@@ -205,6 +208,7 @@ impl<'a> Order<'a> {
         let Some(ReadyJob { job, priority, used_slots, turn }) = group.next_job() else { return };
         let is_preemptible = group.view.request(job).is_some_and(|demand| demand.is_preemptible);
         self.users[user].turns.push(Reverse(Turn {
+            is_beyond_limit: false,
             priority: Reverse(priority),
             class: if is_preemptible { Class::Preemptible } else { Class::Ordinary },
             is_interactive: Reverse(group.shape().is_some_and(|shape| shape.is_interactive)),
@@ -224,13 +228,23 @@ impl<'a> Order<'a> {
     fn line_up(&mut self, index: usize) {
         let user = &self.users[index];
         if let Some(Reverse(first)) = user.turns.peek() {
-            let rank = (first.priority, first.class, user.standing, index);
+            let rank = (first.is_beyond_limit, first.priority, first.class, user.standing, index);
             self.accounts.entry(user.account).or_default().push(Reverse(rank));
         }
     }
 
     /// Takes the first job out of the order. Its owner gets no further turn until the caller [settles](Order::settle) this one.
     pub fn next(&mut self) -> Option<Turn> {
+        loop {
+            let turn = self.pop()?;
+            if !self.goes_beyond_limit(turn) {
+                return Some(turn);
+            }
+            self.defer(turn);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Turn> {
         let firsts = self.accounts.values_mut().filter_map(|users| {
             let Reverse((.., user)) = *users.peek()?;
             let Reverse(first) = self.users[user].turns.peek()?;
@@ -239,6 +253,31 @@ impl<'a> Order<'a> {
         let (_, users) = firsts.min_by_key(|(rank, _)| *rank)?;
         let Reverse((.., user)) = users.pop()?;
         self.users[user].turns.pop().map(|Reverse(turn)| turn)
+    }
+
+    fn goes_beyond_limit(&self, turn: Turn) -> bool {
+        let Some(view) = turn.group.map(|group| &self.groups[group].view) else { return false };
+        if turn.class != Class::Preemptible || turn.is_beyond_limit || !view.pool.spec.rules.lends {
+            return false;
+        }
+
+        view.first_tasks(turn.job).next().zip(view.nodes().next()).is_some_and(|(task, node)| {
+            let held = self.held(view.pool.account, task.owner);
+            self.cluster.borrows_beyond_limit(view.task_work(&task, node), held.work)
+        })
+    }
+
+    /// Puts a job that has come up behind all jobs that stay within their owners' limits.
+    fn defer(&mut self, turn: Turn) {
+        // In a pool that orders jobs by age, the group's further jobs need not be borrowers.
+        let fetches = turn.is_by_age && turn.is_new;
+        if fetches && let Some(group) = turn.group {
+            self.fetch(turn.user, turn.pool, group);
+        }
+
+        let deferred = Turn { is_beyond_limit: true, is_new: turn.is_new && !fetches, ..turn };
+        self.users[turn.user].turns.push(Reverse(deferred));
+        self.line_up(turn.user);
     }
 
     /// Puts the job back if it may have another task to start, and fetches the next job of its group.

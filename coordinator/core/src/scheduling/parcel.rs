@@ -190,12 +190,22 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         retention_ms: task.constraints.retention.as_limit_ms(),
         last_try: task.constraints.is_last_try(task.retry_count),
         grant: cluster.grant_of(task.key, task.last_node),
-        resized: cluster.job(task.job)?.spec.slurm.as_ref().filter(|order| order.rare().is_resized).cloned(),
+        resized: resized(cluster, task),
         restarts,
         assignment: task.last_node.and_then(|node| assignment(cluster, task, node, restarts)),
         spec: None,
         member: member.map(|member| (attempt, member)),
     })
+}
+
+/// The job's Slurm options if its size has changed. A divided task has the GPUs of its first part.
+fn resized(cluster: &Cluster, task: &TaskRecord) -> Option<Box<Order>> {
+    let mut order =
+        cluster.job(task.job)?.spec.slurm.as_ref().filter(|order| order.rare().is_resized)?.clone();
+    if let Some(first) = cluster.part_on(task.key, task.last_node?) {
+        order.gpus = order.gpus.and(Some(first.resources.gpus));
+    }
+    Some(order)
 }
 
 /// Returns how often the task has started before. Below cluster version 11, restarts after a lost host count as one at most.
@@ -231,6 +241,7 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
         job: job.0,
         owner: cluster.exact_owner(job),
         private_tmp: pool.rules.private_tmp,
+        reclaim_idle_s: pool.rules.reclaim_idle_s,
         gpus,
         is_of_slurm: spec.slurm.is_some(),
         runs_once: spec.faults.runs_once,

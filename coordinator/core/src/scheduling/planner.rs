@@ -10,6 +10,7 @@
 //! out the part of the plan that is in its own pool.
 
 mod backfill;
+mod division;
 mod forecast;
 mod machines;
 mod make_room;
@@ -28,7 +29,7 @@ use self::tasks::ReadyTasks;
 use super::near::NodesByLocality;
 use super::order::{Order, Turn, Verdict};
 use crate::state::Cluster;
-use crate::state::people::HeldResources;
+use crate::state::people::{HeldResources, Work};
 use crate::state::planning::WaitingTask;
 use crate::state::query::ReadyPool;
 use lote_types::model::{AttemptRef, JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
@@ -41,6 +42,8 @@ pub struct LocalView<'a> {
     pub free_slots: &'a dyn Fn(NodeKey) -> Option<u32>,
     /// Assignments that are proposed and not applied yet.
     pub proposed: &'a [(TaskKey, &'a [NodeKey])],
+    /// The ranks on each node, for those of `proposed` that are divided.
+    pub proposed_ranks: &'a BTreeMap<TaskKey, Vec<u32>>,
     pub near: &'a NodesByLocality,
     /// Maximum number of task starts that the dispatcher accepts from this plan.
     pub starts_max: usize,
@@ -54,6 +57,8 @@ pub struct Start {
     pub task: TaskKey,
     /// One node for each machine that the task needs, the primary first.
     pub nodes: Vec<NodeKey>,
+    /// The task's ranks on each node; empty unless it is divided.
+    pub ranks: Vec<u32>,
     /// The slots that the task takes on each node.
     pub slots: u16,
     pub priority: i16,
@@ -147,6 +152,11 @@ impl<'a> Planner<'a> {
         for (key, nodes) in local.proposed {
             let Some(task) = self.pools[pool].waiting_task(*key) else { continue };
             self.ready.note_start(task.record);
+            if let Some(ranks) = local.proposed_ranks.get(key) {
+                self.book_proposed_parts(pool, &task, nodes, ranks);
+                continue;
+            }
+
             let sites: Vec<SiteIndex> =
                 nodes.iter().filter_map(|node| self.machines.site_of(*node)).collect();
             sites.iter().for_each(|site| self.machines.book_claim(*site, &task));
@@ -226,8 +236,12 @@ impl<'a> Planner<'a> {
         self.machines.best(&self.pools[turn.pool], turn, task, held, near)
     }
 
-    /// Handles a task that can start nowhere now: it preempts other tasks, or reserves machines and waits with `verdict`.
+    /// Handles a task that can start nowhere now: it is divided, preempts other tasks, or reserves machines and waits with `verdict`.
     fn block(&mut self, turn: Turn, task: &WaitingTask<'a>, verdict: Verdict) -> Verdict {
+        if task.ranks.is_some() {
+            return self.serve_in_parts(turn, task, verdict);
+        }
+
         let view = self.pools[turn.pool];
         if !self.machines.could_start(
             &view,
@@ -275,7 +289,7 @@ impl<'a> Planner<'a> {
         *self.misses.entry(turn.user).or_default() += 1;
         if turn.is_overdue() {
             // Charge this task's units of named limits now, so that no later task takes them.
-            let site = self.machines.suitable(&self.pools[turn.pool], turn.pool, task).next();
+            let site = self.machines.suitable(&self.pools[turn.pool], turn.pool, &task.part(1)).next();
             self.charge(turn.pool, task, site);
         }
         self.ready.pass(task);
@@ -292,14 +306,30 @@ impl<'a> Planner<'a> {
         let view = &self.pools[pool];
         let work =
             primary.map(|site| view.task_work(task, self.machines.node(site).record.key)).unwrap_or_default();
+        self.charge_work(pool, task, work);
+    }
+
+    fn charge_work(&mut self, pool: usize, task: &WaitingTask<'a>, work: Work) {
         self.limits.take(work, task.limits, 1);
-        self.order.charge(view, task.owner, work, task.limits, 1);
+        self.order.charge(&self.pools[pool], task.owner, work, task.limits, 1);
     }
 
     fn start(&mut self, turn: Turn, task: &WaitingTask<'a>, sites: &[SiteIndex]) -> Verdict {
         self.use_reserved_room(task, sites);
         let slots = sites.iter().map(|site| self.machines.book(*site, task)).max().unwrap_or(0);
         self.charge(turn.pool, task, sites.first().copied());
+        self.note_start(turn, task, sites, slots, Vec::new())
+    }
+
+    /// Adds a task to the plan, once its resources are booked and charged.
+    fn note_start(
+        &mut self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+        sites: &[SiteIndex],
+        slots: u16,
+        ranks: Vec<u32>,
+    ) -> Verdict {
         self.ready.note_start(task.record);
         let pool = self.pools[turn.pool].pool.key;
         if self.local.is_none_or(|local| local.pool == pool) {
@@ -311,6 +341,7 @@ impl<'a> Planner<'a> {
             job: turn.job,
             task: task.record.key,
             nodes,
+            ranks,
             slots,
             priority: turn.priority(),
         });

@@ -13,11 +13,11 @@ use crate::state::{
     Action, Batch, Cluster, Command, Event, INSTANCES_MAX, IdempotencyKey, Outcome, Refusal, Replacing, Stamp,
 };
 use lote_types::model::{
-    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, Demand, HostCapacity, JobId, Machine,
-    MemberRole, NodeKey, Others, PoolId, PoolRules, Resources, Span, TaskConstraints, TaskId, TaskKey,
-    TaskTies, Timestamp,
+    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, Demand, HostCapacity, IdleQuestion,
+    IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, Others, PoolId, PoolRules, Resources, Span,
+    TaskConstraints, TaskId, TaskKey, TaskTies, Timestamp,
 };
-use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
+use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhase};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,6 +39,8 @@ pub struct LoggedJob {
     pub submit_ms: u64,
     pub run_ms: u64,
     pub limit_ms: Option<u64>,
+    /// How long the job uses its GPUs before it leaves them idle, if the log says it.
+    pub busy_ms: Option<u64>,
     /// The job's total resources, summed over its machines.
     pub resources: Resources,
     /// The number of machines on which the job ran, if the log says it.
@@ -56,7 +58,8 @@ impl LoggedJob {
 
     /// Whether the two are elements of one array that can be tasks of one job.
     fn is_sibling_of(&self, other: &LoggedJob) -> bool {
-        self.array.is_some() && LoggedJob { run_ms: other.run_ms, ..self.clone() } == *other
+        self.array.is_some()
+            && LoggedJob { run_ms: other.run_ms, busy_ms: other.busy_ms, ..self.clone() } == *other
     }
 }
 
@@ -73,12 +76,13 @@ pub struct Policy {
 pub struct ReplayedJob {
     /// The start of the job's last run.
     pub start_ms: u64,
-    /// The job's run time, capped at its time limit.
+    /// The job's run time, up to its time limit or until it was ended as idle.
     pub run_ms: u64,
     pub machines: u16,
     pub preemptions: u32,
     /// The total time of the runs that were preempted.
     pub lost_ms: u64,
+    pub is_reclaimed: bool,
 }
 
 /// Why a job did not run in a replay.
@@ -140,6 +144,7 @@ pub fn replay(
     while let Some(now) = replay.next_time(arrivals.peek().map(time_of)) {
         replay.now = now;
         replay.end_due()?;
+        replay.report_idle_due()?;
         while let Some(elements) = arrivals.next_if(|elements| time_of(elements) <= now) {
             let job = &jobs[elements[0]];
             let is_too_long = rules.exceeded_by(rules.time_limit(job.time_limit())).is_some();
@@ -168,6 +173,9 @@ struct Replay<'a> {
     ends: BTreeMap<(Timestamp, NodeKey, AttemptRef), AttemptOutcome>,
     /// The times from which running tasks may be preempted.
     protections: BTreeSet<Timestamp>,
+    reclaim_idle_ms: Option<u64>,
+    /// When workers report that an attempt is idle.
+    idle_reports: BTreeSet<(Timestamp, NodeKey, AttemptRef)>,
     results: Vec<Result<ReplayedJob, LeftOut>>,
 }
 
@@ -184,6 +192,8 @@ impl<'a> Replay<'a> {
             indexes: BTreeMap::new(),
             ends: BTreeMap::new(),
             protections: BTreeSet::new(),
+            reclaim_idle_ms: None,
+            idle_reports: BTreeSet::new(),
             results: vec![Err(LeftOut::NeverStarted); jobs.len()],
         };
         replay.apply(Action::AccountAdd { name: "replay".to_owned(), keys: vec![vec![0]] })?;
@@ -209,6 +219,8 @@ impl<'a> Replay<'a> {
     }
 
     fn set_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
+        self.reclaim_idle_ms =
+            policy.rules.reclaim_idle_s.flatten().map(|seconds| u64::from(seconds) * 1_000);
         self.apply(Action::PoolRulesSet { pool: self.pool.clone(), patch: Box::new(policy.rules.clone()) })?;
         for (name, each) in &policy.limits {
             self.apply(Action::LimitEach { name: name.clone(), each: Some(*each) })?;
@@ -338,6 +350,36 @@ impl<'a> Replay<'a> {
         self.act_as_hosts()
     }
 
+    /// When the latest run of a task leaves its GPUs idle; `None` if it never does, or the pool does not care.
+    fn idle_span(&self, task: TaskKey) -> Option<IdleSpan> {
+        let allowed_ms = self.reclaim_idle_ms?;
+        let index = *self.indexes.get(&self.cluster.subtask(task).map_or(task, |subtask| subtask.task))?;
+        let logged = &self.jobs[index];
+        let busy_ms =
+            logged.busy_ms.filter(|busy_ms| *busy_ms < logged.run_ms && logged.resources.gpus > 0)?;
+
+        let since = BEGIN.plus_ms(self.results[index].ok()?.start_ms + busy_ms);
+        Some(IdleSpan { since, until: since.plus_ms(allowed_ms) })
+    }
+
+    fn report_idle(
+        &mut self,
+        node: NodeKey,
+        attempt: AttemptRef,
+        answers: Option<IdleQuestion>,
+    ) -> Result<(), Refusal> {
+        let report = IdleReport { attempt, idle: self.idle_span(attempt.task), answers };
+        self.apply(Action::IdleReport { node, report }).map(drop)
+    }
+
+    fn report_idle_due(&mut self) -> Result<(), Refusal> {
+        while let Some(&(_, node, attempt)) = self.idle_reports.first().filter(|(at, ..)| *at <= self.now) {
+            self.idle_reports.pop_first();
+            self.report_idle(node, attempt, None)?;
+        }
+        Ok(())
+    }
+
     /// Plans and carries out the decisions until none is left.
     fn dispatch(&mut self) -> Result<(), Refusal> {
         loop {
@@ -366,7 +408,10 @@ impl<'a> Replay<'a> {
                 Event::Launch { node, attempts } => {
                     attempts.into_iter().try_for_each(|attempt| self.launch(node, attempt))?
                 }
-                Event::Kill { node, attempt, .. } => self.kill(node, attempt)?,
+                Event::Kill { node, attempt, reason } => self.kill(node, attempt, reason)?,
+                Event::ConfirmIdle { node, attempt, question } => {
+                    self.report_idle(node, attempt, Some(question))?
+                }
                 Event::CursorPending(cursor) if self.cluster.has_cursor(cursor) => {
                     self.apply(Action::Continue { cursor })?;
                 }
@@ -393,6 +438,7 @@ impl<'a> Replay<'a> {
             machines: self.cluster.instances(attempt.task).unwrap_or(1),
             preemptions: earlier.map_or(0, |earlier| earlier.preemptions),
             lost_ms: earlier.map_or(0, |earlier| earlier.lost_ms),
+            is_reclaimed: false,
         });
 
         let success = AttemptOutcome::Exited { exit_code: 0, upload: None };
@@ -400,11 +446,21 @@ impl<'a> Replay<'a> {
         if logged.is_preemptible {
             self.protections.insert(self.now.plus_ms(PREEMPTED_AFTER_MS));
         }
+
+        if let Some(IdleSpan { since, until }) = self.idle_span(attempt.task) {
+            let half = since.plus_ms(until.since_ms(since) / 2);
+            let subtasks = self
+                .cluster
+                .subtasks_of(attempt.task)
+                .map(|subtask| (half, subtask.node, subtask.attempt_ref()));
+            self.idle_reports.extend(subtasks.chain([(half, node, attempt)]));
+            self.protections.insert(until);
+        }
         Ok(())
     }
 
-    /// Ends a preempted task after the grace time, and a subtask at once.
-    fn kill(&mut self, node: NodeKey, attempt: AttemptRef) -> Result<(), Refusal> {
+    /// Ends a preempted or idle task after the grace time, and a subtask at once.
+    fn kill(&mut self, node: NodeKey, attempt: AttemptRef, reason: KillReason) -> Result<(), Refusal> {
         let killed = AttemptOutcome::Killed { exit_code: None };
         let Some(Ok(run)) = self.indexes.get(&attempt.task).map(|index| &mut self.results[*index]) else {
             return self.report(node, attempt, Some(killed)).map(drop);
@@ -413,8 +469,13 @@ impl<'a> Replay<'a> {
         let started = BEGIN.plus_ms(run.start_ms);
         if self.ends.remove(&(started.plus_ms(run.run_ms), node, attempt)).is_some() {
             let end = self.now.plus_ms(GRACE_MS);
-            run.preemptions += 1;
-            run.lost_ms += end.since_ms(started);
+            if reason == KillReason::Idle {
+                run.is_reclaimed = true;
+                run.run_ms = end.since_ms(started);
+            } else {
+                run.preemptions += 1;
+                run.lost_ms += end.since_ms(started);
+            }
             self.ends.insert((end, node, attempt), killed);
         }
         Ok(())

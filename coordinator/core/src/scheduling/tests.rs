@@ -113,7 +113,9 @@ impl Loop {
                     }
                     self.dispatcher.on_assign_result(node, &tasks);
                 }
-                Decision::AssignGang { .. } => panic!("there is no task that needs several nodes"),
+                Decision::AssignGang { .. } | Decision::AssignParts { .. } => {
+                    panic!("there is no task that needs several nodes")
+                }
                 Decision::Preempt { node, priority, attempts } => {
                     let _ = self.act(Action::Preempt { node, priority, attempts });
                 }

@@ -1,7 +1,7 @@
 //! Chooses the running tasks to preempt, whether for resources, for slots or for a job manager.
 //!
-//! On a node, the lowest priority goes first, then the youngest task. A victim must hold something that the waiting task lacks, and no task
-//! is preempted unless the waiting task then fits. `state::preemption` says which tasks may be victims at all.
+//! On a node, idle tasks go first, then the lowest priority, then the youngest task. A victim must hold something that the waiting task
+//! lacks, and no task is preempted unless the waiting task then fits. `state::preemption` says which tasks may be victims at all.
 
 use super::footprint::Footprint;
 use crate::state::preemption::Victim;
@@ -17,10 +17,14 @@ pub(super) struct Occupancy {
 }
 
 /// The preemptions that make a task fit on one node. There are none if the task fits as it is.
-#[derive(Default)]
 pub(super) struct Clearing {
     pub victims: Vec<Victim>,
     pub freed: Footprint,
+}
+
+/// Victims of lower worth go first.
+fn worth(victim: &Victim) -> (bool, i16) {
+    (victim.idle_until.is_none(), victim.priority)
 }
 
 impl Occupancy {
@@ -32,7 +36,7 @@ impl Occupancy {
         mut candidates: Vec<(Victim, Footprint)>,
     ) -> Occupancy {
         candidates.retain(|(victim, _)| now >= victim.earliest());
-        candidates.sort_by_key(|(victim, _)| (victim.priority, Reverse((victim.started, victim.attempt))));
+        candidates.sort_by_key(|(victim, _)| (worth(victim), Reverse((victim.started, victim.attempt))));
         Occupancy { has, taken, candidates }
     }
 
@@ -58,14 +62,25 @@ impl Occupancy {
         // On an overfull node a victim may help although nothing comes free yet.
         let helps = |holds: Footprint, missing: Footprint| missing.minus(holds) != missing;
 
-        let mut clearing = Clearing::default();
+        let mut chosen = Vec::new();
+        let mut freed = Footprint::default();
         let mut candidates = self.candidates.iter().filter(|(victim, _)| gives_way(victim));
-        while missing(clearing.freed) != Footprint::default() {
-            let (victim, holds) = candidates.find(|(_, holds)| helps(*holds, missing(clearing.freed)))?;
-            clearing.victims.push(*victim);
-            clearing.freed = clearing.freed.plus(*holds);
+        while missing(freed) != Footprint::default() {
+            let &(victim, holds) = candidates.find(|(_, holds)| helps(*holds, missing(freed)))?;
+            chosen.push((victim, holds));
+            freed = freed.plus(holds);
         }
-        Some(clearing)
+
+        // An idle task ends for good, so it is spared if the other victims are enough.
+        let mut victims = Vec::new();
+        for (victim, holds) in chosen {
+            if victim.idle_until.is_some() && missing(freed.minus(holds)) == Footprint::default() {
+                freed = freed.minus(holds);
+            } else {
+                victims.push(victim);
+            }
+        }
+        Some(Clearing { victims, freed })
     }
 
     /// Replaces the victims with the task that they make room for.
@@ -76,8 +91,8 @@ impl Occupancy {
 }
 
 impl Clearing {
-    /// Ranks the clearings of several nodes, least harm first: by the highest priority among the victims, their number, and their age.
+    /// Ranks the clearings of several nodes, least harm first: by the highest worth among the victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
-        self.victims.last().map(|last| (last.priority, self.victims.len(), Reverse(last.started)))
+        self.victims.last().map(|last| (worth(last), self.victims.len(), Reverse(last.started)))
     }
 }

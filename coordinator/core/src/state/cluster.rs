@@ -27,8 +27,10 @@ use super::pools::resources::ResourceAccounting;
 use super::records::{ChoreRecord, SubtaskRecord, TaskPlace, TaskRecord};
 use super::reply::{Refusal, RefusalCode, Version};
 use super::runs::containers::ContainerRecord;
+use super::runs::divisions::TaskPart;
 use super::runs::gang_ends::GangEnd;
 use super::runs::gangs::Gang;
+use super::runs::idle::IdleParts;
 use super::runs::restarts::Restarts;
 use super::step::Step;
 use super::table::Numbered;
@@ -37,7 +39,8 @@ use super::tasks::task_events::TaskEvent;
 use super::version::{Unsupported, Upgrade};
 use super::{Command, Reply, keys};
 use lote_types::model::{
-    AccountId, AttemptRef, HostKey, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey, TaskKey, Timestamp,
+    AccountId, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey, TaskKey,
+    Timestamp,
 };
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 use serde::{Deserialize, Serialize};
@@ -69,6 +72,12 @@ pub enum Event {
         node: NodeKey,
         attempt: AttemptRef,
         reason: KillReason,
+    },
+    /// Ask the node's host whether the attempt is still idle.
+    ConfirmIdle {
+        node: NodeKey,
+        attempt: AttemptRef,
+        question: IdleQuestion,
     },
     WallClock {
         node: NodeKey,
@@ -178,6 +187,13 @@ pub struct Cluster {
     /// Multi-node tasks.
     pub(super) gangs: BTreeMap<TaskKey, Gang>,
     pub(super) gang_ends: BTreeMap<TaskKey, GangEnd>,
+    /// The parts of each task whose latest attempt was divided among machines.
+    pub(super) divisions: BTreeMap<TaskKey, BTreeMap<NodeKey, TaskPart>>,
+    pub(super) idle_tasks: BTreeMap<TaskKey, IdleParts>,
+    /// When each job was free to start, if that was after its submission.
+    pub(super) eligible: BTreeMap<JobKey, Timestamp>,
+    /// The last job that was made before cluster version 12, once the cluster is at that version.
+    pub(super) last_job_before_lending: Option<JobKey>,
     /// The subtasks of multi-node tasks, one per node.
     pub(super) subtasks: BTreeMap<TaskKey, SubtaskRecord>,
     /// Container records of the latest attempts of containerised tasks, including subtasks and preparation and release tasks.
@@ -382,6 +398,8 @@ impl Cluster {
             Action::VersionRaise { to, witnesses } => self.raise_version(step, *to, witnesses),
             Action::VersionHold => self.hold_version(step),
             Action::VersionRelease => self.release_version(step),
+            Action::AssignParts { task, parts } => self.assign_parts(step, *task, parts),
+            Action::IdleReport { node, report } => self.hear_idle(step, *node, report),
             Action::MakeRoom { job, attempts } => self.make_room(step, *job, attempts),
             Action::PoolRulesSet { pool, patch } => self.set_pool_rules(step, pool, patch),
             Action::HostDrainAt { peer, at, reason } => self.plan_drain(step, peer, *at, reason),
@@ -499,6 +517,9 @@ impl Cluster {
         }
         if let Some(id) = followed {
             self.tell_of_task(step, job, &id);
+        }
+        if has_moved {
+            self.forget_idle(step, account, key);
         }
         if self.gangs.contains_key(&key) {
             step.gangs.insert(key);

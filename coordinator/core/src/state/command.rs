@@ -5,8 +5,10 @@
 //! proposing and are part of the command.
 
 mod changes;
+mod tasks;
 
 pub use changes::{Change, KeyChange, NodeChange, PackageChange, ScheduleChange};
+pub use tasks::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
 
 use super::accounts::access::AccessChange;
 use super::accounts::audit::AuditedChange;
@@ -25,8 +27,8 @@ use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HookReport, HostCapacity,
-    HostCondition, HostKey, JobConstraints, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError, Span,
-    StartTaskInfo, TaskConstraints, TaskId, TaskTies, Timestamp,
+    HostCondition, HostKey, IdleReport, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError, Span,
+    StartTaskInfo, TaskId, Timestamp,
 };
 use lote_types::model::{
     ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId, ScheduleKey,
@@ -34,9 +36,7 @@ use lote_types::model::{
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::spec::{
-    JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange, TaskSpec,
-};
+use lote_types::spec::{JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange};
 use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
@@ -96,64 +96,6 @@ pub struct Condition {
     pub if_none_match: Option<Vec<String>>,
     pub if_modified_since: Option<Timestamp>,
     pub if_unmodified_since: Option<Timestamp>,
-}
-
-/// One task in a request to add tasks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskAdd {
-    pub spec: TaskSpec,
-    pub slots: u16,
-    /// The task's time limit. The API layer has filled in the default if the request omitted the limit.
-    pub max_wall_clock: Span,
-    /// How long the task's directory is kept. The API layer has filled in the default here too.
-    pub retention: Span,
-    /// Maximum number of retries; `None` uses the job's setting.
-    pub max_retry_count: Option<i32>,
-    pub ties: TaskTies,
-}
-
-/// An array of tasks, one per number, with the number as its id. The tasks are identical, except that the number replaces `{}`
-/// ([`TaskArray::spec`]).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskArray {
-    pub numbers: SteppedRange,
-    /// The template for all tasks; its id is ignored.
-    pub task: TaskAdd,
-}
-
-/// A new job with its dependencies and first tasks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WholeJob {
-    pub spec: JobSpec,
-    /// The job starts when these jobs have ended.
-    pub after: Vec<(JobId, JobEnd)>,
-    pub tasks: FirstTasks,
-}
-
-/// The tasks that a job is made with.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FirstTasks {
-    /// At most 100 tasks, accepted or refused together.
-    Few(Vec<TaskAdd>),
-    Array(Box<TaskArray>),
-}
-
-impl FirstTasks {
-    /// The tasks, or the template of the array.
-    pub fn specs(&self) -> &[TaskAdd] {
-        match self {
-            FirstTasks::Few(tasks) => tasks,
-            FirstTasks::Array(array) => std::slice::from_ref(&array.task),
-        }
-    }
-}
-
-/// A sequence of `count` numbers that starts at `first` and rises by `step`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SteppedRange {
-    pub first: u32,
-    pub step: u32,
-    pub count: u32,
 }
 
 /// Identifies an operation too large for one log entry, such as deleting a job. It runs in steps of at most 1 000 records.
@@ -677,20 +619,18 @@ pub enum Action {
         jobs: Vec<JobKey>,
         are_held: bool,
     },
+    /// Assigns a task to several nodes, with this many of its ranks on each.
+    AssignParts {
+        task: lote_types::model::TaskKey,
+        parts: Vec<(NodeKey, u32)>,
+    },
+    IdleReport {
+        node: NodeKey,
+        report: IdleReport,
+    },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {
         software: String,
     },
-}
-
-/// Computes a new task's constraints, with the job's default filled in.
-impl TaskAdd {
-    pub fn constraints(&self, job: &JobConstraints) -> TaskConstraints {
-        TaskConstraints {
-            max_wall_clock: self.max_wall_clock,
-            retention: self.retention,
-            max_retry_count: self.max_retry_count.unwrap_or(job.max_task_retry_count),
-        }
-    }
 }

@@ -152,6 +152,9 @@ impl Cluster {
         if !self.gang_ends.is_empty() {
             sink.add(&self.gang_ends);
         }
+        if let Some(job) = self.last_job_before_lending {
+            sink.add((job, &self.divisions, &self.idle_tasks, &self.eligible));
+        }
         if !self.containers.is_empty() {
             sink.add(&self.containers);
         }

@@ -45,6 +45,7 @@ impl Action {
                 | Action::Recalled { .. }
                 | Action::Preempt { .. }
                 | Action::Evict { .. }
+                | Action::IdleReport { .. }
                 | Action::Report { .. }
                 | Action::RetryDue { .. }
                 | Action::Continue { .. }

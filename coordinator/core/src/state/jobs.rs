@@ -7,6 +7,7 @@ pub(super) mod auto_pools;
 mod cluster_holds;
 pub(super) mod dependencies;
 pub(super) mod element_numbers;
+mod eligible;
 pub(super) mod failures;
 pub mod folders;
 pub(super) mod following;
@@ -535,6 +536,9 @@ impl Cluster {
             _ => {}
         }
         let was_queued = self.jobs.get(&key).is_some_and(|job| job.queued.is_some());
+        if !was_queued {
+            self.note_eligible(step, key);
+        }
         self.note_ready(step, key);
         self.requeue_job(key);
         let Some(job) = self.jobs.get(&key) else { return };
@@ -600,6 +604,7 @@ impl Cluster {
         }
         job.delete_rows(step);
         job.forget_ready(step);
+        self.forget_eligible(step, record);
         if !job.used.is_nothing() {
             step.delete(keys::job_usage(record.account, key));
         }

@@ -116,6 +116,12 @@ pub enum Table {
     GangEnd = 75,
     /// The failures of a host's health check and prolog that may still end by themselves.
     HookFaults = 80,
+    /// How a task is divided among its machines.
+    Division = 85,
+    /// The parts of a running task that leave their GPUs idle.
+    Idle = 86,
+    /// When a job's holds, dependencies and begin time had ended.
+    Eligible = 87,
     // This table and the next six hold rows in the format of older releases. They are written only below cluster version 10 (`versions`).
     PoolCold = 4,
     JobCold = 7,
@@ -129,7 +135,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 64] = [
+    pub const ALL: [Table; 67] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -193,6 +199,9 @@ impl Table {
         Table::HostCondition,
         Table::GangEnd,
         Table::HookFaults,
+        Table::Division,
+        Table::Idle,
+        Table::Eligible,
         Table::Applied,
     ];
 
@@ -373,6 +382,18 @@ pub fn gang_end(account: AccountId, task: TaskKey) -> RowKey {
     key(account, Table::GangEnd, &task.0.to_be_bytes())
 }
 
+pub fn division(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, Table::Division, &task.0.to_be_bytes())
+}
+
+pub fn idle(account: AccountId, task: TaskKey) -> RowKey {
+    key(account, Table::Idle, &task.0.to_be_bytes())
+}
+
+pub fn eligible(account: AccountId, job: JobKey) -> RowKey {
+    key(account, Table::Eligible, &job.0.to_be_bytes())
+}
+
 pub fn hook_faults(host: HostKey) -> RowKey {
     key(CLUSTER, Table::HookFaults, &host.0.to_be_bytes())
 }
@@ -412,6 +433,11 @@ pub fn overdue_start(account: AccountId, person: Option<&str>) -> RowKey {
 /// The key of the row with the last job that was made before cluster version 11.
 pub fn last_released_job() -> RowKey {
     key(CLUSTER, Table::Meta, &[20])
+}
+
+/// The key of the row with the last job that was made before cluster version 12.
+pub fn last_job_before_lending() -> RowKey {
+    key(CLUSTER, Table::Meta, &[22])
 }
 
 pub fn account(account: AccountId) -> RowKey {

@@ -237,6 +237,7 @@ impl Cluster {
             Table::Schedule => jobs.schedules.push(Schedule::new(row.decode_with_spec()?)),
             Table::Job => jobs.records.push(Box::new(Job::new(row.decode_with_spec()?))),
             Table::JobUsage => _ = jobs.used.insert(JobKey(row.number()?), row.decode()?),
+            Table::Eligible => _ = self.eligible.insert(JobKey(row.number()?), row.decode()?),
             Table::ReadySince => _ = jobs.ready_since.insert(JobKey(row.number()?), row.decode()?),
             Table::UnfitHosts => _ = self.unfit_hosts.insert(JobKey(row.number()?), row.decode()?),
             Table::FailureGroup => {
@@ -250,6 +251,8 @@ impl Cluster {
             Table::Chore => tasks.chores.push(row.decode()?),
             Table::Gang => tasks.gangs.push(row.decode()?),
             Table::Subtask => tasks.subtasks.push(row.decode()?),
+            Table::Division => _ = self.divisions.insert(row.task()?, row.decode()?),
+            Table::Idle => _ = self.idle_tasks.insert(row.task()?, row.decode()?),
             Table::GangEnd => _ = self.gang_ends.insert(row.task()?, row.decode()?),
             Table::Restarts => _ = self.restarts.insert(row.task()?, row.decode()?),
             Table::TaskMemory => self.supplies.load_grown(row.task()?, row.decode()?),
@@ -302,6 +305,7 @@ impl Cluster {
             (9, _) => _ = self.retentions.insert(AccountId(row.number()?), row.decode()?),
             (20, []) => self.supplies.last_released_job = Some(row.decode()?),
             (21, []) => self.element_numbers.counted = row.decode()?,
+            (22, []) => self.last_job_before_lending = Some(row.decode()?),
             _ => return Err(row.error("no such row")),
         }
         Ok(())

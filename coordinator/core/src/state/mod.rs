@@ -77,6 +77,7 @@ pub use records::*;
 pub use reply::{MembershipCode, Outcome, Refusal, RefusalCode, Reply};
 pub use rows::read_task_spec;
 pub use runs::assign::{TASK_LIFETIME_MS, held_slots_max};
+pub use runs::divisions::TaskPart;
 pub use runs::ends::INTERNAL_FAULTS_MAX;
 pub use runs::gangs::INSTANCES_MAX;
 pub use runs::{Run, RunKind, preemption};

@@ -4,6 +4,7 @@
 
 pub mod estimates;
 pub mod ledger;
+mod lending;
 mod occupants;
 mod overdue;
 pub mod quotas;
@@ -20,7 +21,7 @@ use super::index::{Hold, Job, Needs, Node, TaskIndexEntry};
 use super::keys;
 use super::step::Step;
 use super::version::ClusterVersion;
-use lote_types::model::{AccountId, JobKey, NodeKey, Owner, TaskKey};
+use lote_types::model::{AccountId, JobKey, NodeKey, Owner, Resources, TaskKey};
 use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -85,14 +86,28 @@ pub struct Work {
     pub memory_mib: u64,
     /// The amount charged for fair share: like `amount`, but uses the task's share of the machine's memory, in cores, if that is larger.
     pub charged: ComputeAmount,
+    /// The parts of `amount` and `memory_mib` that are [borrowed](lending), and so count against no limit.
+    borrowed: ComputeAmount,
+    borrowed_mib: u64,
 }
 
 impl Work {
+    /// The amounts that count against the per-user limits.
+    fn without_borrowed(self) -> Work {
+        Work {
+            amount: self.amount.minus(self.borrowed),
+            memory_mib: self.memory_mib.saturating_sub(self.borrowed_mib),
+            ..Work::default()
+        }
+    }
+
     fn plus(self, other: Work) -> Work {
         Work {
             amount: self.amount.plus(other.amount),
             memory_mib: self.memory_mib.saturating_add(other.memory_mib),
             charged: self.charged.plus(other.charged),
+            borrowed: self.borrowed.plus(other.borrowed),
+            borrowed_mib: self.borrowed_mib.saturating_add(other.borrowed_mib),
         }
     }
 
@@ -101,6 +116,8 @@ impl Work {
             amount: self.amount.minus(other.amount),
             memory_mib: self.memory_mib.saturating_sub(other.memory_mib),
             charged: self.charged.minus(other.charged),
+            borrowed: self.borrowed.minus(other.borrowed),
+            borrowed_mib: self.borrowed_mib.saturating_sub(other.borrowed_mib),
         }
     }
 
@@ -109,6 +126,8 @@ impl Work {
             amount: self.amount.times(count),
             memory_mib: self.memory_mib.saturating_mul(count),
             charged: self.charged.times(count),
+            borrowed: self.borrowed.times(count),
+            borrowed_mib: self.borrowed_mib.saturating_mul(count),
         }
     }
 }
@@ -167,6 +186,20 @@ impl Cluster {
         let claim = self
             .claimed_on(job, TaskKey::default(), Needs::of(slots), node)
             .filter(|_| self.has_new_claims(job));
+        self.work_of_claim(job, node, slots, claim)
+    }
+
+    /// The resources that a divided task holds in total. Its memory is charged at the rate of its `primary` node.
+    pub(super) fn work_of_parts(
+        &self,
+        job: &Job,
+        primary: &Node,
+        parts: impl Iterator<Item = Resources>,
+    ) -> Work {
+        parts.fold(Work::default(), |sum, part| sum.plus(self.work_of_claim(job, primary, 1, Some(part))))
+    }
+
+    fn work_of_claim(&self, job: &Job, node: &Node, slots: u16, claim: Option<Resources>) -> Work {
         let asked = claim.or(job.request().map(|request| request.resources)).unwrap_or_default();
         let share = u64::from(slots).saturating_mul(node.millicores_per_slot.into());
         let cores = u64::from(asked.cores) * 1_000;
@@ -181,12 +214,22 @@ impl Cluster {
                 .checked_div(has.memory_mib)
         });
         let charged = ComputeAmount { millicores: amount.millicores.max(for_memory.unwrap_or(0)), ..amount };
-        Work { amount, memory_mib: asked.memory_mib, charged }
+
+        let work = Work { amount, memory_mib: asked.memory_mib, charged, ..Work::default() };
+        if self.borrows(job, node.record.pool) {
+            return Work { borrowed: amount, borrowed_mib: work.memory_mib, ..work };
+        }
+        work
     }
 
-    /// The resources that a task holds in total: its share of `node`, times its number of nodes.
+    /// The resources that a task holds on all of its nodes, of which `node` is the primary.
     fn work_of(&self, task: TaskKey, job: &Job, node: NodeKey, slots: u16) -> Option<Work> {
-        let work = self.work_on(job, self.nodes.get(node)?, slots);
+        let node = self.nodes.get(node)?;
+        if let Some(parts) = self.divisions.get(&task) {
+            return Some(self.work_of_parts(job, node, parts.values().map(|part| part.resources)));
+        }
+
+        let work = self.work_on(job, node, slots);
         Some(work.times(self.instances(task).unwrap_or(1).into()))
     }
 

@@ -6,11 +6,13 @@ use super::people::estimates::{Estimate, Length};
 use super::people::{HeldResources, Person, Work};
 use super::pools::claims::ClaimSize;
 use super::pools::resources::TakenResources;
-use super::query::ReadyPool;
+use super::query::{ReadyPool, WaitReason};
 use super::queue::Width;
 use super::records::{NodeRecord, TaskPlace, TaskRecord};
 use super::runs::chores::PreparationStatus;
-use lote_types::model::{AccountId, HostKey, JobKey, NodeKey, Resources, TaskKey, Timestamp};
+use lote_types::model::{
+    AccountId, HostKey, JobKey, NodeKey, RANKS_PROTOCOL, Ranks, Resources, TaskKey, Timestamp,
+};
 use lote_types::spec::PoolSpec;
 
 /// A node that takes tasks, with the state of its machine.
@@ -42,6 +44,10 @@ pub struct WaitingTask<'a> {
     pub limits: &'a [String],
     pub owner: &'a Person,
     pub is_preemptible: bool,
+    /// Whether the task is preemptible by the rules of cluster version 12.
+    pub yields_to_later_jobs: bool,
+    /// Set if the task may be divided among machines.
+    pub ranks: Option<Ranks>,
     /// Whether this task is representative of jobs with the same requirements (shape). If it does not fit, neither does any such job that
     /// needs as many slots and machines.
     pub is_typical: bool,
@@ -51,6 +57,13 @@ pub struct WaitingTask<'a> {
 }
 
 impl WaitingTask<'_> {
+    /// `count` of the task's ranks, as a task for one machine. A task without ranks stays whole.
+    #[must_use]
+    pub fn part(&self, count: u32) -> Self {
+        let Some(ranks) = self.ranks else { return *self };
+        WaitingTask { size: self.size.map(|size| size.part(ranks, count)), ranks: None, ..*self }
+    }
+
     /// The resources that the task would hold on `node`.
     pub fn claim(&self, node: &PlannedNode) -> Resources {
         self.size.map(|size| size.on(&node.has, node.record.slots)).unwrap_or_default()
@@ -178,6 +191,64 @@ impl<'a> ReadyPool<'a> {
         !self.has_shares() || self.cluster.share_beyond(task.job, self.task_work(task, node), held).is_none()
     }
 
+    /// The number of the task's ranks that the node could run, if it has room for the parts that `fits` accepts.
+    pub fn room_for_ranks<'t>(
+        &self,
+        task: &WaitingTask<'t>,
+        node: &PlannedNode,
+        fits: impl Fn(&WaitingTask<'t>) -> bool,
+    ) -> u32 {
+        let Some(ranks) = task.ranks else { return 0 };
+        let room = ranks.most(|count| fits(&task.part(count)));
+        let is_usable = room > 0
+            && self.suits(&task.part(1), node)
+            && (room == ranks.count || self.cluster.host_speaks(node.record.host, RANKS_PROTOCOL));
+        if is_usable { room } else { 0 }
+    }
+
+    /// For each node, the number of the task's ranks that fit into its `free` resources.
+    fn rooms(
+        &self,
+        task: &WaitingTask,
+        free: fn(&PlannedNode) -> Resources,
+    ) -> impl Iterator<Item = (NodeKey, u32)> {
+        self.planned_nodes().map(move |node| {
+            (node.record.key, self.room_for_ranks(task, &node, |part| part.fits_in(&node, &free(&node))))
+        })
+    }
+
+    /// The resources that the task would count against its owner with these numbers of ranks on these nodes.
+    pub fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> Work {
+        let Some(first) = parts.first().and_then(|(node, _)| self.cluster.nodes.get(*node)) else {
+            return Work::default();
+        };
+        let Some((ranks, demand)) = task.ranks.zip(task.job.request()) else { return Work::default() };
+        let parts = parts.iter().map(|(_, count)| ranks.part(&demand.resources, *count));
+        self.cluster.work_of_parts(task.job, first, parts)
+    }
+
+    /// Explains why a task waits that fits on no single machine; `None` if it cannot be divided.
+    pub(super) fn explain_ranks(&self, task: TaskKey) -> Option<WaitReason> {
+        let task = self.waiting_task(task)?;
+        let ranks = task.ranks?;
+        let divide = |free: fn(&PlannedNode) -> Resources, is_too_large| {
+            ranks.divide(self.rooms(&task, free)).ok_or_else(|| {
+                let mut rooms: Vec<u32> = self.rooms(&task, free).map(|(_, room)| room).collect();
+                rooms.sort_unstable();
+                let room = rooms.iter().rev().take(ranks.machines_max.into()).sum();
+                WaitReason::Ranks { needs: ranks.count, room, is_too_large }
+            })
+        };
+
+        let parts =
+            divide(|node| node.has, true).and_then(|_| divide(|node| node.has.minus(&node.taken), false));
+        Some(match parts.map(|parts| self.cluster.owner_exceeds(task.job, self.parts_work(&task, &parts))) {
+            Ok(Some(share)) => self.cluster.explain_share(task.job, share, true),
+            Ok(None) => WaitReason::InLine,
+            Err(reason) => reason,
+        })
+    }
+
     /// The job's first ready task of each kind.
     pub fn first_tasks(&self, job: JobKey) -> impl Iterator<Item = WaitingTask<'a>> {
         let firsts = self.tasks(job).filter_map(|(_, tasks)| tasks.first());
@@ -187,6 +258,13 @@ impl<'a> ReadyPool<'a> {
 
     /// Returns a node on which the task could run if nothing else ran; `None` if the pool's machines or the limits never allow the task.
     pub(super) fn possible_node(&self, task: &WaitingTask) -> Option<NodeKey> {
+        if let Some(ranks) = task.ranks {
+            let parts = ranks.divide(self.rooms(task, |node| node.has))?;
+            let is_allowed =
+                self.allows_share(task.record.job, self.parts_work(task, &parts), &HeldResources::default());
+            return is_allowed.then_some(parts.first()?.0);
+        }
+
         let mut suitable = self.planned_nodes().filter(|node| self.suits(task, node));
         suitable.nth(usize::from(task.machines).saturating_sub(1)).map(|node| node.record.key)
     }
@@ -220,6 +298,8 @@ impl Cluster {
             limits: job.limits(),
             owner: &job.owner,
             is_preemptible: job.is_preemptible(),
+            yields_to_later_jobs: self.yields_to_later_jobs(job),
+            ranks: if pool.follows_machines { self.ranks_of(job, record) } else { None },
             has_grown: self.has_grown(task),
             is_typical: !is_manager
                 && !self.has_grown(task)

@@ -493,12 +493,18 @@ impl Cluster {
             nodes.filter(|node| self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred)
         };
         let (of_machines, nodes) = (pool.record.spec.follows_machines, self.instances(task.key).unwrap_or(1));
-        if let Some(share) = usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
-        {
-            return WaitReason::Share { share, owner: job.owner.as_deref().map(str::to_owned) };
-        }
         // Check machine resources too: per-machine pools are not limited by slots, and nodes of other pools may share a machine.
         let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
+        if let Some(share) = usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
+        {
+            return self.explain_share(job, share, lack.is_none());
+        }
+        if matches!(lack, Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. }))
+            && let Some(reason) = (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
+        {
+            return reason;
+        }
+
         let has_slots = free >= u32::from(needs) && is_allowed;
         match lack {
             Some(lack) if of_machines || has_slots || lack.needs_a_change() => lack,

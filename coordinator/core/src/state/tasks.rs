@@ -311,6 +311,7 @@ impl Cluster {
         let rows = self.leave_array(step, &task);
         self.untie_task(step, task.job, task.account, key, rows == StoredTaskRows::All);
         self.forget_gang(step, &task);
+        self.forget_idle(step, task.account, key);
         if rows != StoredTaskRows::None {
             step.delete(keys::task(task.account, key));
         }

@@ -250,14 +250,19 @@ impl Action {
                 || job.is_partial
                 || job.faults != FaultRules::default()
         };
+        let needs_12 = |job: &JobSpec| {
+            job.is_interactive || job.request.as_ref().is_some_and(|demand| demand.ranks.is_some())
+        };
         let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
         match self {
-            Action::HostHook { .. } | Action::RestoredJobs { .. } => ClusterVersion::V12,
-            Action::PoolRulesSet { patch, .. } if patch.keep_cores_per_gpu.is_some() => ClusterVersion::V12,
-            Action::JobAdd { spec } if spec.is_interactive => ClusterVersion::V12,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| job.spec.is_interactive) => {
-                ClusterVersion::V12
-            }
+            Action::HostHook { .. }
+            | Action::RestoredJobs { .. }
+            | Action::AssignParts { .. }
+            | Action::IdleReport { .. } => ClusterVersion::V12,
+            Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
+            Action::JobPatch { patch, .. } if patch.may_idle.is_some() => ClusterVersion::V12,
+            Action::JobAdd { spec } if needs_12(spec) => ClusterVersion::V12,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_12(&job.spec)) => ClusterVersion::V12,
             Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,
             Action::ScheduleChange { change: ScheduleChange::Patch(patch), .. }
                 if patch.job.as_ref().is_some_and(|job| job.notification.is_some()) =>
@@ -524,6 +529,9 @@ impl Cluster {
         }
         if to >= ClusterVersion::V11 {
             self.begin_new_claims(step);
+        }
+        if to >= ClusterVersion::V12 {
+            self.begin_to_yield(step);
         }
         step.put(keys::upgrade(VERSION_ROW), &row);
         Ok(Outcome::Done)

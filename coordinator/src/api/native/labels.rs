@@ -4,10 +4,11 @@ use super::{needs, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, access, lookup};
 use crate::auth::rights::Right;
-use crate::state::{Action, Condition};
+use crate::state::{Action, Cluster, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::labels::{Label, path, script_path};
+use lote_shared::model::{AccountId, is_qos_among};
 use lote_shared::spec::slurm::{Order, priority_of_nice};
 use lote_shared::spec::{JobPatch, JobSpec};
 use std::borrow::Cow;
@@ -41,6 +42,10 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
             cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?.spec.clone(),
         )
     })?;
+    if let Label::Qos(qos) = &label {
+        api.engine.read(|cluster| check_qos(cluster, account, &spec, qos.as_deref()))?;
+    }
+
     let Some(patch) = patch(&spec, label.clone())?.map(Box::new) else {
         return needs::resize(api, account, job, |_| vec![label.clone()]).await.map(drop);
     };
@@ -49,6 +54,18 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
     api.engine
         .propose(account, Action::JobPatch { job: spec.id.clone(), condition: Condition::default(), patch })
         .await??;
+    Ok(())
+}
+
+/// Refuses a QOS that would misstate whether the job is preemptible.
+fn check_qos(cluster: &Cluster, account: AccountId, spec: &JobSpec, qos: Option<&str>) -> Result<(), Error> {
+    let Some(pool) = cluster.pool_by_id(account, &spec.pool) else { return Ok(()) };
+    let names = &pool.spec.rules.preemptible_qos;
+    let is_preemptible = spec.request.as_ref().is_some_and(|demand| demand.is_preemptible);
+    if !names.is_empty() && is_qos_among(qos, names) != is_preemptible {
+        return Err(Error::new(Code::OperationInvalidForCurrentState)
+            .because("A job cannot change whether it is preemptible; submit it again with this QOS."));
+    }
     Ok(())
 }
 

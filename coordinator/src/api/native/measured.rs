@@ -13,10 +13,11 @@ use actix_web::{HttpResponse, web};
 use futures::{StreamExt, stream};
 use lote_api::measured::{JobUse, MachineUse};
 use lote_shared::model::{
-    AccountId, Attempt, AttemptRef, FAULTS_PROTOCOL, GPU_PERCENT, GpuTrouble, HostKey, NOTABLE_RUN_MS,
-    NodeKey, Others, SHUTDOWN_PROTOCOL, TaskKey, TaskState, Usage,
+    AccountId, Attempt, AttemptRef, FAULTS_PROTOCOL, GPU_PERCENT, GpuTrouble, HostKey, JobKey,
+    NOTABLE_RUN_MS, NodeKey, Others, SHUTDOWN_PROTOCOL, TaskKey, TaskState, Usage,
 };
 use lote_shared::protocol::{codec, files};
+use lote_shared::words::duration;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use std::time::Duration;
 const TASKS_MAX: usize = 1_000;
 /// How long after a task's end its usage report may arrive. After this time the report counts as lost.
 const ARRIVES_WITHIN_MS: u64 = 3_000;
+const WARNINGS_MAX: usize = 10;
 const MACHINES_AT_ONCE: usize = 8;
 const MEASURE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -100,6 +102,27 @@ fn run_ms(task: &TaskRecord) -> u64 {
     task.ended.zip(task.started).map_or(0, |(ended, started)| ended.since_ms(started))
 }
 
+fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
+    let now = crate::clock::wall();
+    let is_of_job = |task: &TaskRecord| {
+        task.job == job || cluster.job(task.job).is_some_and(|run| run.first_run() == job)
+    };
+    let idle = cluster.idle_tasks().filter(|(task, _)| is_of_job(task)).take(WARNINGS_MAX);
+    idle.map(|(task, span)| {
+        let when = if span.until > now {
+            format!("in {} ", duration(span.until.since_ms(now)))
+        } else {
+            String::new()
+        };
+        let idle_for = duration(now.since_ms(span.since));
+        format!(
+            "task {} has left its GPUs idle for {idle_for}; {when}it may be ended for a waiting job",
+            task.id
+        )
+    })
+    .collect()
+}
+
 /// Sums the usage of a job's ended tasks. Reads from disk.
 pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, Error> {
     let (mut used, tasks) = engine.read(|cluster| {
@@ -108,7 +131,12 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
         let tasks =
             tasks.filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
         let asked = job.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
-        let used = JobUse { asked, ended: cluster.latest_counts(job).completed(), ..JobUse::default() };
+        let used = JobUse {
+            asked,
+            ended: cluster.latest_counts(job).completed(),
+            idle: idle_warnings(cluster, job.key),
+            ..JobUse::default()
+        };
         Ok::<_, Error>((used, tasks.cloned().collect::<Vec<_>>()))
     })?;
     let mut gpu_loads = Vec::new();

@@ -97,7 +97,7 @@ pub(crate) fn labels(needs: &TaskNeeds, spec: &JobSpec) -> Vec<Label> {
 }
 
 /// The runs of a job that have not ended; there is at least one.
-fn open_runs(cluster: &Cluster, account: AccountId, job: &str) -> Result<Vec<JobRecord>, Error> {
+pub(super) fn open_runs(cluster: &Cluster, account: AccountId, job: &str) -> Result<Vec<JobRecord>, Error> {
     let runs = cluster.runs(lookup::job_key(cluster, account, job)?);
     let open: Vec<JobRecord> = runs.filter(|run| run.takes_tasks().is_ok()).cloned().collect();
     if open.is_empty() {
@@ -245,8 +245,8 @@ pub(crate) async fn check_move(
 ) -> Result<(), Error> {
     let found = engine.read(|cluster| {
         let job = cluster.job_by_id(account, job).filter(|job| job.spec.pool != *pool)?;
-        let rules = cluster.pool_by_id(account, pool)?.spec.rules;
-        Some((job.key, rules, rules.max_time_s?))
+        let rules = &cluster.pool_by_id(account, pool)?.spec.rules;
+        Some((job.key, rules.clone(), rules.max_time_s?))
     });
     let Some((key, rules, max_s)) = found else { return Ok(()) };
 

@@ -6,13 +6,13 @@ use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
 use crate::state::people::shares::{CORES, GPUS, MEMORY};
-use crate::state::{Cluster, NodeRecord};
+use crate::state::{Cluster, ClusterVersion, NodeRecord};
 use crate::state::{HostRecord, HostState};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::partitions::{Host, Outage, PATH, Partition, Partitions, PersonLimits};
-use lote_shared::model::Timestamp;
 use lote_shared::model::{HostKey, PoolKey};
+use lote_shared::model::{RANKS_PROTOCOL, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -78,6 +78,11 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
             max_time_s: pool.spec.rules.max_time_s.map(u64::from),
             of_machines: pool.spec.follows_machines,
             takes_wide: pool.spec.takes_multi_node_tasks(),
+            divides_ranks: pool.spec.follows_machines
+                && cluster.version() >= ClusterVersion::V12
+                && totals.keys().all(|host| cluster.host_speaks(*host, RANKS_PROTOCOL)),
+            lends: pool.spec.rules.lends,
+            preemptible_qos: pool.spec.rules.preemptible_qos.clone(),
             hosts: Vec::new(),
         };
         Some((shown, totals))

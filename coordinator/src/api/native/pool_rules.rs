@@ -6,12 +6,12 @@ use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::scheduling::Forecast;
-use crate::state::{Action, Cluster, PoolRecord, TaskRecord};
+use crate::state::{Action, Cluster, Condition, PoolRecord, TaskRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::pools::{PATH, PoolView};
+use lote_api::pools::{PATH, PoolView, may_idle_path};
 use lote_shared::model::{PoolId, PoolKey, Span};
-use lote_shared::spec::PoolRulesPatch;
+use lote_shared::spec::{JobPatch, PoolRulesPatch};
 use lote_shared::words::duration;
 use std::cell::OnceCell;
 
@@ -23,10 +23,15 @@ pub fn service(config: &mut web::ServiceConfig) {
         "/lote/pools/{pool}/rules",
         set,
     );
+    config.page(For::May(Right::Operate), Method::POST, &may_idle_path("{job}"), set_may_idle);
 }
 
 fn view(pool: &PoolRecord, default: Option<PoolKey>) -> PoolView {
-    PoolView { pool: pool.id.to_string(), is_default: default == Some(pool.key), rules: pool.spec.rules }
+    PoolView {
+        pool: pool.id.to_string(),
+        is_default: default == Some(pool.key),
+        rules: pool.spec.rules.clone(),
+    }
 }
 
 async fn list(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
@@ -56,6 +61,25 @@ async fn set(
     changed.await.map_or_else(|error: Error| refuse(&error), |view| HttpResponse::Ok().json(view))
 }
 
+async fn set_may_idle(
+    Caller { account, .. }: Caller,
+    job: web::Path<String>,
+    SignedJson(may_idle): SignedJson<bool>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
+    let changed = async {
+        api.engine.linearize().await?;
+        for run in api.engine.read(|cluster| super::needs::open_runs(cluster, account, &job))? {
+            let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
+            api.engine
+                .propose(account, Action::JobPatch { job: run.id, condition: Condition::default(), patch })
+                .await??;
+        }
+        Ok(())
+    };
+    changed.await.map_or_else(|error: Error| refuse(&error), |()| HttpResponse::NoContent().finish())
+}
+
 /// Says why only an operator may give a task the time limit `limit`: the limit would exceed the pool's maximum, or the task would then
 /// delay a reservation or a drain. `None` if everyone may. `forecast` keeps the plan between calls.
 pub fn needs_an_operator(
@@ -67,7 +91,7 @@ pub fn needs_an_operator(
     let (old_ms, new_ms) =
         (task.constraints.max_wall_clock.as_limit_ms()?, limit.as_limit_ms().unwrap_or(u64::MAX));
     let job = cluster.job(task.job).filter(|_| new_ms > old_ms)?;
-    let rules = cluster.pool_by_id(job.account, &job.spec.pool)?.spec.rules;
+    let rules = &cluster.pool_by_id(job.account, &job.spec.pool)?.spec.rules;
     if let Some(max_ms) = rules.exceeded_by(limit) {
         return Some(format!("pool `{}` allows a time limit of at most {}", job.spec.pool, duration(max_ms)));
     }

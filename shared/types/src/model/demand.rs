@@ -1,5 +1,6 @@
 //! The demand of a job: what each of its tasks needs on each of its machines, and which named limits it counts against.
 
+use super::ranks::Ranks;
 use super::resources::Resources;
 use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
@@ -27,12 +28,16 @@ pub struct Demand {
     /// Whether the task runs on spare capacity, and is requeued when other jobs need that capacity.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_preemptible: bool,
+    /// Set if the task may be divided among machines when it starts. `resources` is then its need on a single machine. Since cluster
+    /// version 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ranks: Option<Ranks>,
 }
 
 impl Demand {
     /// Whether the releases up to cluster version 10 can store this demand.
     pub fn is_released(&self) -> bool {
-        self.gpu_type.is_none() && !self.is_exclusive && !self.is_preemptible
+        self.gpu_type.is_none() && !self.is_exclusive && !self.is_preemptible && self.ranks.is_none()
     }
 }
 

@@ -175,6 +175,9 @@ pub struct Assignment {
     /// The folder that a further machine of a multi-node task must be able to enter before the task starts.
     #[serde(skip_serializing_if = "is_default")]
     pub needed_folder: Option<String>,
+    /// The pool's rule of that name. If it is set, the worker reports when the task leaves its GPUs idle.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reclaim_idle_s: Option<u32>,
 }
 
 /// The GPUs that are visible to a task that has requested no GPUs.

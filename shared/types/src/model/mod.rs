@@ -14,6 +14,7 @@ mod facts;
 mod faults;
 pub mod file;
 mod host_condition;
+mod idle;
 pub mod ids;
 pub mod job;
 mod load;
@@ -23,6 +24,7 @@ mod others;
 mod owner;
 pub mod pool;
 mod pool_rules;
+mod ranks;
 mod resources;
 pub mod schedule;
 mod streams;
@@ -51,6 +53,7 @@ pub use faults::{
 };
 pub use file::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
 pub use host_condition::{GpuTrouble, HostCondition};
+pub use idle::{IdleQuestion, IdleReport, IdleSpan};
 pub use ids::*;
 pub use job::{
     AFTER_VARIABLE, AllTasksAction, AwaitedJob, DisableTasks, FILES_METADATA, JobConstraints, JobEnd,
@@ -62,7 +65,8 @@ pub use node::{HostCapacity, NodeError, NodeState, SchedulingState, StartTaskInf
 pub use others::Others;
 pub use owner::Owner;
 pub use pool::{AllocationState, DeallocationOption, FillType, JobOrder, PoolState, ResizeError};
-pub use pool_rules::PoolRules;
+pub use pool_rules::{PoolRules, is_qos_among};
+pub use ranks::{RANKS_PROTOCOL, Ranks};
 pub use resources::{GPU_MODEL_LABEL, Grant, MACHINE_LABEL, Machine, Mib, Resources};
 pub use schedule::{Recurrence, ScheduleState};
 pub use streams::OutputTo;

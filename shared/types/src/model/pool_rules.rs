@@ -6,7 +6,7 @@ use crate::spec::is_default;
 use serde::{Deserialize, Serialize};
 
 /// A pool's scheduling rules. An operator sets them; a new pool of machines starts with `if_cut_off` set.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PoolRules {
     /// Whether this pool gets the jobs that name no pool. An account has at most one default pool.
@@ -36,6 +36,15 @@ pub struct PoolRules {
     /// Whether each task gets its own `/tmp` and `/dev/shm`, which are removed when the task ends.
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
+    /// Whether preemptible tasks may exceed their owner's limits on cores, memory and GPUs. Since cluster version 12.
+    #[serde(skip_serializing_if = "is_default")]
+    pub lends: bool,
+    /// The values of Slurm's `--qos` that make a job preemptible. Since cluster version 12.
+    #[serde(skip_serializing_if = "is_default")]
+    pub preemptible_qos: Vec<String>,
+    /// How long a task may leave its GPUs idle before a waiting job ends it, in seconds. Since cluster version 12.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reclaim_idle_s: Option<u32>,
 }
 
 impl PoolRules {
@@ -64,4 +73,9 @@ impl PoolRules {
         let max_ms = u64::from(self.max_time_s?) * 1_000;
         limit.as_limit_ms().is_none_or(|ms| ms > max_ms).then_some(max_ms)
     }
+}
+
+/// Whether `qos` is one of `names`. As in Slurm, case is ignored.
+pub fn is_qos_among(qos: Option<&str>, names: &[String]) -> bool {
+    qos.is_some_and(|qos| names.iter().any(|name| name.eq_ignore_ascii_case(qos)))
 }

@@ -153,6 +153,19 @@ impl FailureInfo {
         FailureInfo::user("TaskEnded", "Task Was Ended by User Request")
     }
 
+    /// The task was ended by its pool's rule for idle GPUs.
+    pub fn idle() -> FailureInfo {
+        FailureInfo::user(
+            "TaskEnded",
+            "The task was ended because it left its GPUs idle while another job waited",
+        )
+    }
+
+    /// Whether the task ended for good to make room for another job.
+    pub fn is_preemption(&self) -> bool {
+        *self == FailureInfo::idle() || *self == super::RestartCause::Preempted.as_failure()
+    }
+
     /// The code of [`FailureInfo::skipped`].
     pub const SKIPPED: &str = "TaskDependencyFailed";
 

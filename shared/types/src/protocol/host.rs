@@ -8,7 +8,8 @@ use super::members::Member;
 use super::session::Resume;
 use crate::model::{
     AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, EnvironmentSetting, Grant, HookReport,
-    HostCapacity, HostCondition, HostKey, MachineLoad, NodeError, NodeKey, StartTaskInfo, TaskKey, Timestamp,
+    HostCapacity, HostCondition, HostKey, IdleQuestion, IdleReport, MachineLoad, NodeError, NodeKey,
+    StartTaskInfo, TaskKey, Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -172,6 +173,8 @@ pub enum KillReason {
     Ended,
     /// The task goes back to the queue.
     Requeued,
+    /// The task has left its GPUs idle. Sent only to a worker that has just confirmed it.
+    Idle,
 }
 
 /// A message from the leader to a host.
@@ -205,6 +208,8 @@ pub enum LeaderMessage {
     JobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
     /// Like `JobsEnded`, but also says which of the jobs are from Slurm's commands. Since protocol 11.
     SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
+    /// Look again at an attempt that was reported as idle, and answer with [`HostMessage::Idle`]. Since protocol 12.
+    ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
 }
 
 impl LeaderMessage {
@@ -220,6 +225,7 @@ impl LeaderMessage {
             | LeaderMessage::Clean { node, .. }
             | LeaderMessage::JobsEnded { node, .. }
             | LeaderMessage::SlurmJobsEnded { node, .. }
+            | LeaderMessage::ConfirmIdle { node, .. }
             | LeaderMessage::Forget { node, .. } => Some(*node),
             LeaderMessage::Reboot { grant, .. } => Some(grant.node),
             LeaderMessage::Grant(_) | LeaderMessage::Members { .. } | LeaderMessage::Trust(_) => None,
@@ -295,6 +301,8 @@ pub enum HostMessage {
     Condition(HostCondition),
     /// A result of the health check or a prolog. Since protocol 12; an older leader gets `Failed` instead.
     Hook(HookReport),
+    /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it. Since protocol 12.
+    Idle { node: NodeKey, report: IdleReport },
 }
 
 impl HostMessage {

@@ -73,6 +73,9 @@ pub struct JobSpec {
     /// Whether a person waits for the job at a terminal. Such a job goes first among its owner's jobs. Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_interactive: bool,
+    /// Whether an operator has exempted the job from its pool's rule for idle GPUs. Since cluster version 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_idle: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
     /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it with [`JobSpec::owner`]. Since cluster
@@ -130,6 +133,7 @@ impl JobSpec {
             is_resumed: false,
             is_partial: false,
             is_interactive: false,
+            may_idle: false,
             faults: FaultRules::default(),
             later_owner_id: None,
             others: Others::default(),

@@ -61,8 +61,23 @@ pub struct PoolRulesPatch {
     pub wait_s: Option<Option<u32>>,
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub lends: Option<bool>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub preemptible_qos: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
+    pub reclaim_idle_s: Option<Option<u32>>,
 }
 stored_as_text!(PoolRulesPatch);
+
+impl PoolRulesPatch {
+    pub fn needs_version_12(&self) -> bool {
+        self.keep_cores_per_gpu.is_some()
+            || self.lends.is_some()
+            || self.preemptible_qos.is_some()
+            || self.reclaim_idle_s.is_some()
+    }
+}
 
 /// The changes to a job from `PATCH /jobs/{id}`. A PUT is parsed as a patch with defaults for all omitted properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +89,9 @@ pub struct JobPatch {
     pub max_parallel_tasks: Option<i32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_task_preemption: Option<bool>,
+    /// Since cluster version 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub may_idle: Option<bool>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub constraints: Option<JobConstraints>,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -12,6 +12,8 @@ use std::sync::LazyLock;
 
 /// The environment variable that holds a task's [`Order`] as JSON.
 pub const VARIABLE: &str = "LOTE_SLURM";
+/// The coordination command that connects the nodes of a job on several machines.
+pub const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// Slurm's commands. `lote` acts as one of them if a link with that name starts it.
 pub const COMMANDS: [&str; 13] = [

@@ -34,6 +34,7 @@ impl AttemptActor {
         self.report_deferred_start();
         self.mail_start();
         self.watch_terminal();
+        self.watch_idleness(ctx);
         self.follow_output(ctx);
         self.watch_mark(ctx);
         self.watch_container(ctx);

@@ -5,7 +5,7 @@
 #[cfg(doc)]
 use super::NodeMachine;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
-use lote_shared::model::{AttemptRef, StartTaskInfo, TaskKey, Timestamp};
+use lote_shared::model::{AttemptRef, IdleQuestion, StartTaskInfo, TaskKey, Timestamp};
 use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, Part, SharedJobData, TaskLaunch};
 use smol_str::SmolStr;
 use std::sync::Arc;
@@ -76,6 +76,11 @@ pub enum Effect {
     Kill {
         attempt: AttemptRef,
         reason: KillReason,
+    },
+    /// Ask a running attempt whether it is still idle.
+    ConfirmIdle {
+        attempt: AttemptRef,
+        question: IdleQuestion,
     },
     /// Tell a running attempt whether it is now the task's last try.
     LastTry {

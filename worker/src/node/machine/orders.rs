@@ -19,6 +19,9 @@ impl NodeMachine {
             LeaderMessage::Revoke(_) => self.on_revoke(now),
             LeaderMessage::Recall { attempts, .. } => self.on_recall(now, attempts),
             LeaderMessage::Kill { attempt, reason, .. } => self.on_kill(now, attempt, reason),
+            LeaderMessage::ConfirmIdle { attempt, question, .. } => {
+                vec![Effect::ConfirmIdle { attempt, question }]
+            }
             LeaderMessage::Limits { attempt, retention_ms, last_try, .. } => {
                 self.on_limits(now, attempt, retention_ms, last_try)
             }

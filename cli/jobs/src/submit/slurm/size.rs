@@ -3,6 +3,7 @@
 use super::{Directive, Directives};
 use crate::submit::resources::{Gpus, Memory, ResourceOptions};
 use anyhow::{anyhow, bail, ensure};
+use lote_shared::model::Ranks;
 use lote_shared::spec::slurm::Order;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -22,6 +23,7 @@ const GPU_OPTIONS: [(&str, GpusFor); 4] = [
 pub struct SizeRequest {
     /// The minimum and maximum of `--nodes`.
     pub nodes: Option<(u32, u32)>,
+    pub wants_fewest_nodes: bool,
     tasks: Option<u32>,
     tasks_per_node: Option<u32>,
     tasks_per_gpu: Option<NonZeroU32>,
@@ -46,7 +48,7 @@ enum GpusFor {
 }
 
 /// A job on a certain number of machines.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct JobSize {
     /// The request for each machine.
     pub resources: ResourceOptions,
@@ -70,6 +72,7 @@ impl SizeRequest {
                 .map(node_range)
                 .transpose()
                 .map_err(|why| anyhow!(why))?,
+            wants_fewest_nodes: directives.has("use-min-nodes"),
             tasks: directives.parsed("ntasks")?,
             tasks_per_node: directives.parsed("ntasks-per-node")?,
             tasks_per_gpu: directives.parsed("ntasks-per-gpu")?,
@@ -126,6 +129,22 @@ impl SizeRequest {
             (Some(tasks), None) => Ok(least..=tasks.min(most).min(NODES_MAX)),
             _ => Ok(least..=least),
         }
+    }
+
+    /// The job's tasks as ranks that can be divided freely; `None` if an option fixes what each machine gets.
+    pub fn ranks(&self) -> Option<Ranks> {
+        let is_fixed = self.nodes.is_some()
+            || self.tasks_per_node.is_some()
+            || self.tasks_per_gpu.is_some()
+            || self.cores_min.is_some()
+            || self.overcommits
+            || matches!(self.gpus, Some((_, GpusFor::Job | GpusFor::Node)));
+        let ranks = Ranks {
+            count: self.tasks?,
+            machines_max: NODES_MAX as u16,
+            is_memory_per_machine: self.memory.is_some(),
+        };
+        (!is_fixed).then_some(ranks)
     }
 
     /// Sizes the job for `order.nodes` machines, on each of which it requests the sum for its tasks there. What `resources` already has

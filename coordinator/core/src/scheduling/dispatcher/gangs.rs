@@ -28,6 +28,8 @@ const WAITING_MAX: usize = 64;
 pub(super) struct Gangs {
     /// Tasks that are proposed and not yet answered, with their nodes.
     pub flights: BTreeMap<TaskKey, Vec<NodeKey>>,
+    /// The ranks on each node, for those of `flights` that are divided.
+    pub ranks: BTreeMap<TaskKey, Vec<u32>>,
     /// Tasks that found too few empty nodes, and since when.
     waiting: BTreeMap<TaskKey, Timestamp>,
     gathering: Option<NodeReservation>,
@@ -68,6 +70,7 @@ impl Gangs {
 impl Dispatcher {
     /// Handles an `AssignGang` that was answered or abandoned.
     pub fn on_gang_result(&mut self, task: TaskKey) {
+        self.gangs.ranks.remove(&task);
         for node in self.gangs.flights.remove(&task).unwrap_or_default() {
             if let Some(slots) = self.slots_to_node.get_mut(&node) {
                 *slots = slots.saturating_sub(1);
@@ -114,18 +117,31 @@ impl Dispatcher {
         if let Some(at) = task_record.wish().and_then(|wish| nodes.iter().position(|node| *node == wish)) {
             nodes.swap(0, at);
         }
-        self.give_gang(task, nodes, decisions);
+        self.give_gang(task, nodes, Vec::new(), decisions);
         true
     }
 
-    pub(super) fn give_gang(&mut self, task: TaskKey, nodes: Vec<NodeKey>, decisions: &mut Vec<Decision>) {
+    /// Proposes a task for several nodes. `ranks` is empty unless the task is divided.
+    pub(super) fn give_gang(
+        &mut self,
+        task: TaskKey,
+        nodes: Vec<NodeKey>,
+        ranks: Vec<u32>,
+        decisions: &mut Vec<Decision>,
+    ) {
         for node in &nodes {
             self.forget_room(*node);
             *self.slots_to_node.entry(*node).or_default() += 1;
         }
         self.gangs.waiting.remove(&task);
         self.gangs.flights.insert(task, nodes.clone());
-        decisions.push(Decision::AssignGang { task, nodes });
+
+        if ranks.is_empty() {
+            decisions.push(Decision::AssignGang { task, nodes });
+        } else {
+            self.gangs.ranks.insert(task, ranks.clone());
+            decisions.push(Decision::AssignParts { task, parts: nodes.into_iter().zip(ranks).collect() });
+        }
     }
 
     /// Reserves nodes for the task that has waited longest, and assigns the task once the nodes are empty. Call this
@@ -181,7 +197,7 @@ impl Dispatcher {
             self.gangs.gathering = None;
             self.gangs.next_ms = None;
             self.dirty.extend(&nodes);
-            self.give_gang(task, nodes, decisions);
+            self.give_gang(task, nodes, Vec::new(), decisions);
             return;
         }
         for node in nodes {

@@ -41,6 +41,7 @@ impl Dispatcher {
             pool: self.pool,
             free_slots: &free_slots,
             proposed: &proposed,
+            proposed_ranks: &self.gangs.ranks,
             near: &self.near,
             starts_max,
         })
@@ -75,13 +76,13 @@ impl Dispatcher {
         decisions: &mut Vec<Decision>,
     ) -> Chunks {
         let mut chunks = Chunks::new();
-        for Start { job, task, nodes, slots, priority, .. } in starts {
+        for Start { job, task, nodes, ranks, slots, priority, .. } in starts {
             match nodes[..] {
                 [node] if cluster.instances(task).is_none() => {
                     self.take((task, job), node, slots, priority);
                     chunks.entry(node).or_default().push(task);
                 }
-                _ => self.give_gang(task, nodes, decisions),
+                _ => self.give_gang(task, nodes, ranks, decisions),
             }
         }
         chunks
@@ -139,7 +140,7 @@ impl Dispatcher {
             return;
         }
         self.next_clearing = Some(now.plus_ms(CLEARING_MS));
-        if cluster.preemptible_jobs().next().is_none() {
+        if cluster.preemptible_jobs().next().is_none() && cluster.idle_tasks().next().is_none() {
             return;
         }
 

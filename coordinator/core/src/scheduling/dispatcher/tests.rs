@@ -66,6 +66,7 @@ impl Rig {
                 Decision::Preempt { node, priority, attempts } => {
                     self.w.ok(Action::Preempt { node, priority, attempts });
                 }
+                Decision::AssignParts { .. } => panic!("no task has ranks"),
                 Decision::MakeRoom { job, attempts } => {
                     self.w.ok(Action::MakeRoom { job, attempts });
                 }

@@ -119,7 +119,7 @@ impl<'a> Planner<'a> {
         // Otherwise a stream of such tasks could delay the reservation for ever.
         let gives_way = task.is_preemptible
             && is_in_time(PREEMPTED_AFTER_MS)
-            && self.cluster.gives_way(task.record.job, start, reservation.job);
+            && self.cluster.gives_way(task.record, start, reservation.job);
         if gives_way || task.record.time_limit_ms().is_some_and(is_in_time) {
             return Some(Permit::Passing);
         }

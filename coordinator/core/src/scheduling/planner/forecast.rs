@@ -64,6 +64,7 @@ impl Forecast {
                 | WaitReason::NoFreeSlots { .. }
                 | WaitReason::MachineBusy { .. }
                 | WaitReason::MachinesBusy { .. }
+                | WaitReason::Ranks { .. }
         )
     }
 
@@ -88,7 +89,8 @@ impl Forecast {
             (
                 WaitReason::NoFreeSlots { .. }
                 | WaitReason::MachineBusy { .. }
-                | WaitReason::MachinesBusy { .. },
+                | WaitReason::MachinesBusy { .. }
+                | WaitReason::Ranks { .. },
                 Some(reservation),
             ) => {
                 format!("{reason}. {}", reservation.describe(cluster))
@@ -176,7 +178,7 @@ fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
     let cores = view.pool.spec.rules.keep_cores_per_gpu?;
-    let task = view.first_tasks(job).next()?;
+    let task = view.first_tasks(job).next()?.part(1);
     let suitable: Vec<_> = view.planned_nodes().filter(|node| view.suits(&task, node)).collect();
     let with_room = suitable.iter().filter(|node| task.fits_in(node, &node.has.minus(&node.taken)));
     if with_room.count() >= task.machines.into() {

@@ -222,6 +222,15 @@ impl<'a> Machines<'a> {
         self.node(site).has.minus(&self.machine(site).taken)
     }
 
+    pub fn of_pool(&self, pool: usize) -> std::ops::Range<SiteIndex> {
+        self.pools[pool].0.clone()
+    }
+
+    /// Whether the site has the free resources for a task that takes one slot.
+    pub fn fits_now(&self, task: &WaitingTask, site: SiteIndex) -> bool {
+        self.sites[site].free_slots > 0 && task.fits_in(self.node(site), &self.free(site))
+    }
+
     /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may start the task there.
     pub fn is_restricted(&self, site: SiteIndex, task: &WaitingTask) -> bool {
         self.machine(site).reserved.iter().any(|room| room.restricts(task, site))

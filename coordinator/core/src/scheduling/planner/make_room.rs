@@ -1,6 +1,7 @@
 //! Preempts running tasks for a task that fits nowhere. `scheduling::victims` chooses them on each machine.
 
 use super::Planner;
+use super::division::Division;
 use super::machines::SiteIndex;
 use crate::scheduling::footprint::Footprint;
 use crate::scheduling::order::Turn;
@@ -44,7 +45,53 @@ impl<'a> Planner<'a> {
         found.sort_by_key(|found| found.clearing.harm());
         let best = found.get(..task.machines.into())?;
 
-        for SiteClearing { site, clearing, leaving } in best {
+        self.preempt(turn, best);
+        Some(best.iter().map(|found| found.site).collect())
+    }
+
+    /// Like [`Planner::clear_sites`], for a task that may be divided. The parts take all free room first, so that few tasks are preempted.
+    pub(super) fn clear_for_parts(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Division> {
+        self.victims.looks += 1;
+        if self.victims.looks > LOOKS_MAX {
+            return None;
+        }
+
+        let clearing = |part: &WaitingTask<'a>, site| {
+            self.may_start(part, site, self.now).then(|| self.clearing(part, site))?
+        };
+        let view = &self.pools[turn.pool];
+        let room = |site, may_preempt: bool| {
+            view.room_for_ranks(task, self.machines.node(site), |part| {
+                clearing(part, site).is_some_and(|found| may_preempt || found.clearing.victims.is_empty())
+            })
+        };
+
+        let mut rooms: BTreeMap<_, _> =
+            self.machines.of_pool(turn.pool).map(|site| (site, room(site, false))).collect();
+        let mut missing =
+            rooms.values().fold(task.ranks?.count, |missing, room| missing.saturating_sub(*room));
+        for (site, free) in &mut rooms {
+            let gained = room(*site, true).saturating_sub(*free).min(missing);
+            *free += gained;
+            missing -= gained;
+        }
+
+        let sparing = self.divide(turn, task, |part, site| {
+            let node = self.machines.node(site);
+            part.claim(node).fit_in(&task.part(rooms[&site]).claim(node)) && rooms[&site] > 0
+        });
+        // That may need more machines than the task is allowed.
+        let division =
+            sparing.or_else(|| self.divide(turn, task, |part, site| clearing(part, site).is_some()))?;
+
+        let found: Option<Vec<_>> =
+            division.iter().map(|(site, ranks)| clearing(&task.part(*ranks), *site)).collect();
+        self.preempt(turn, &found?);
+        Some(division)
+    }
+
+    fn preempt(&mut self, turn: Turn, chosen: &[SiteClearing]) {
+        for SiteClearing { site, clearing, leaving } in chosen {
             let host = self.machines.machine(*site).host;
             for (task, holds) in leaving {
                 self.machines.release(*site, *holds);
@@ -59,7 +106,6 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        Some(best.iter().map(|found| found.site).collect())
     }
 
     fn clearing(&self, task: &WaitingTask, site: SiteIndex) -> Option<SiteClearing> {

@@ -76,7 +76,9 @@ impl<'a> Reservations<'a> {
 }
 
 /// A site (a node) that a task could reserve.
-struct Candidate {
+pub(super) struct Candidate<'a> {
+    /// The task, or its part on this site.
+    part: WaitingTask<'a>,
     site: SiteIndex,
     timeline: Timeline,
     opening: Opening,
@@ -97,6 +99,11 @@ impl<'a> Planner<'a> {
     fn reserve(&mut self, turn: Turn, task: WaitingTask<'a>) {
         let Some(chosen) = self.choose_sites(turn, &task) else { return };
         let last = chosen[0].opening;
+        // A preemptible task reserves only the room that others are giving up now.
+        if task.yields_to_later_jobs && last.at > self.now {
+            return;
+        }
+
         let openings = chosen.iter().map(|candidate| candidate.opening);
         let least_certain = openings.min_by_key(|opening| Reverse(opening.certainty)).unwrap_or(last);
         let nodes = || chosen.iter().map(|candidate| self.machines.node(candidate.site));
@@ -104,7 +111,7 @@ impl<'a> Planner<'a> {
             job: turn.job,
             task: task.record.key,
             hosts: nodes().map(|node| node.record.host).collect(),
-            claims: nodes().map(|node| task.claim(node)).collect(),
+            claims: chosen.iter().zip(nodes()).map(|(candidate, node)| candidate.part.claim(node)).collect(),
             start: (least_certain.certainty < Certainty::Assumption).then_some(last.at),
             needed_from: last.at,
             is_estimate: least_certain.certainty > Certainty::Bound,
@@ -114,9 +121,9 @@ impl<'a> Planner<'a> {
         };
 
         let mut gap = Gap::before(turn, &self.pools[turn.pool]);
-        for Candidate { site, timeline, .. } in chosen {
+        for Candidate { part, site, timeline, .. } in chosen {
             let free = timeline.free_at(last.at);
-            let needs = self.needs_free(&task, site, free);
+            let needs = self.needs_free(&part, site, free);
             let spare = self.note_passers(&mut gap, timeline.releases_until(last.at), free.minus(needs));
             let collects_slots = needs.slots > 1;
             if collects_slots {
@@ -139,16 +146,21 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns as many sites as the task needs. The one that becomes free last comes first.
-    fn choose_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<Candidate>> {
+    fn choose_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<Candidate<'a>>> {
         let needs = usize::from(task.machines);
         let is_available = |site: &SiteIndex| self.may_reserve(turn, task, *site);
-        let sites = self.machines.suitable(&self.pools[turn.pool], turn.pool, task);
+        let smallest = task.part(1);
+        let sites = self.machines.suitable(&self.pools[turn.pool], turn.pool, &smallest);
         let sites: Vec<SiteIndex> = sites.filter(is_available).collect();
         if sites.len() < needs {
             return None;
         }
 
         let timelines: Vec<_> = sites.into_iter().map(|site| (site, self.timeline(turn, site))).collect();
+        if task.ranks.is_some() {
+            return self.choose_parts(turn, task, timelines);
+        }
+
         let mut candidates = Vec::new();
         if turn.is_overdue() {
             candidates.extend(
@@ -177,6 +189,23 @@ impl<'a> Planner<'a> {
         Some(candidates)
     }
 
+    /// Like [`Planner::choose_sites`], for a task that may be divided.
+    fn choose_parts(
+        &self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+        timelines: Vec<(SiteIndex, Timeline)>,
+    ) -> Option<Vec<Candidate<'a>>> {
+        let by_limits = timelines.iter().map(|(site, timeline)| (*site, timeline.by_limits()));
+        let promised =
+            if turn.is_overdue() { self.soonest_parts(turn, task, by_limits.collect()) } else { None };
+
+        let mut parts =
+            promised.or_else(|| self.soonest_parts(turn, task, timelines.into_iter().collect()))?;
+        parts.sort_by_key(|candidate| Reverse(candidate.opening.at));
+        Some(parts)
+    }
+
     /// A machine has one reservation, because more would leave little to backfill. But a job that waits a week for the GPUs does not keep an
     /// overdue job from reserving the cores.
     fn may_reserve(&self, turn: Turn, task: &WaitingTask, site: SiteIndex) -> bool {
@@ -192,7 +221,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Works out when the task could start on a site; `None` if it would then delay a drain or an earlier reservation.
-    fn candidate(&self, task: &WaitingTask<'a>, site: SiteIndex, timeline: Timeline) -> Option<Candidate> {
+    pub(super) fn candidate(
+        &self,
+        task: &WaitingTask<'a>,
+        site: SiteIndex,
+        timeline: Timeline,
+    ) -> Option<Candidate<'a>> {
         let mut needs = self.needs_free(task, site, Footprint::default());
         loop {
             let opening = timeline.opening(self.now, needs)?;
@@ -200,6 +234,7 @@ impl<'a> Planner<'a> {
             let needs_then = self.needs_free(task, site, timeline.free_at(opening.at));
             if needs_then.fits_in(needs) {
                 return self.may_start(task, site, opening.at).then_some(Candidate {
+                    part: *task,
                     site,
                     timeline,
                     opening,
@@ -226,7 +261,8 @@ impl<'a> Planner<'a> {
 
     /// Returns when `holder` is expected to release its resources to the waiting job.
     fn end_of(&mut self, holder: &TaskRecord, waiter: Turn) -> (Timestamp, Certainty) {
-        if self.is_leaving(holder) {
+        let idle_until = self.cluster.reclaimable_from(holder, waiter.job);
+        if self.is_leaving(holder) || idle_until.is_some_and(|until| until <= self.now) {
             return (self.now, Certainty::Bound);
         }
 
@@ -235,10 +271,15 @@ impl<'a> Planner<'a> {
         let started = holder.running_since().unwrap_or(Timestamp(self.now.0.saturating_sub(1)));
         let by_limit = holder.time_limit_ms().map(|ms| started.plus_ms(ms));
         let gives_way =
-            self.cluster.gives_way(holder.job, holder.running_since().unwrap_or(self.now), waiter.job);
+            self.cluster.gives_way(holder, holder.running_since().unwrap_or(self.now), waiter.job);
         let by_preemption = gives_way.then(|| started.plus_ms(PREEMPTED_AFTER_MS));
         if let Some(end) = by_limit.into_iter().chain(by_preemption).min() {
             return (end.max(self.now), Certainty::Bound);
+        }
+
+        // An idle task may still become busy again.
+        if let Some(until) = idle_until {
+            return (until, Certainty::Estimate);
         }
 
         let estimate = self.estimate(holder.job);

@@ -1,5 +1,7 @@
+mod division;
 mod fairness;
 mod lab;
+mod lending;
 mod random;
 mod slots;
 mod successors;
@@ -267,7 +269,7 @@ fn preemptible_tasks_use_reserved_room_and_give_it_back() {
     assert_eq!((lab.starts("large"), lab.starts("filler")), (vec![20], vec![0, 0, 30, 30]));
     lab.submit("later", Ask::of("carl", size(8, 0)));
     lab.pass(10);
-    assert_eq!(lab.preempted.len(), 2, "they did not take the room of a job that came after them");
+    assert_eq!((lab.preempted.len(), lab.starts("later")), (4, vec![40]));
 }
 
 #[test]

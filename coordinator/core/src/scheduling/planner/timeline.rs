@@ -54,6 +54,11 @@ impl Timeline {
         Timeline { has: unlimited.iter().fold(self.has, |has, release| has.minus(release.holds)), releases }
     }
 
+    /// The moments at which resources come free.
+    pub fn times(&self) -> impl Iterator<Item = Timestamp> {
+        self.releases.iter().map(|release| release.at)
+    }
+
     pub fn releases_until(&self, at: Timestamp) -> impl Iterator<Item = &Release> {
         self.releases.iter().take_while(move |release| release.at <= at)
     }

@@ -64,3 +64,12 @@ fn an_old_array_is_one_job_and_lets_others_have_the_next_gpus() {
     assert_eq!([0, 1].map(|index| results[index].unwrap().start_ms / HOUR_MS), [50, 52]);
     assert!(results.iter().all(Result::is_ok));
 }
+
+#[test]
+fn a_forgotten_job_is_ended_once_it_has_been_idle_for_the_pool_s_time() {
+    let rules = PoolRulesPatch { reclaim_idle_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
+    let forgotten = LoggedJob { busy_ms: Some(HOUR_MS), ..job("ann", 1, 24) };
+    let results = run(1, &Policy { rules, limits: Vec::new() }, &[forgotten, job("bob", 1, 1)]);
+    assert!(results[0].unwrap().is_reclaimed);
+    assert_eq!(results[1].unwrap().start_ms, 3 * HOUR_MS + GRACE_MS);
+}

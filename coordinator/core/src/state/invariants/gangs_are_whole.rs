@@ -43,6 +43,12 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             format!("task {key} needs {instances} nodes and has {nodes:?}")
         })?;
     }
+    for (key, parts) in &cluster.divisions {
+        let nodes: BTreeSet<_> = cluster.subtasks_of(*key).map(|subtask| subtask.node).collect();
+        ensure(parts.keys().eq(&nodes), || {
+            format!("task {key} has the nodes {nodes:?} and the parts {parts:?}")
+        })?;
+    }
     for subtask in cluster.all_subtasks() {
         ensure(cluster.task(subtask.task).is_some(), || format!("subtask {} has no task", subtask.key))?;
     }

@@ -159,6 +159,7 @@ impl Cluster {
         }
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let nodes = pool.and_then(|pool| self.pools.get(&pool.key)).into_iter().flat_map(|pool| &pool.nodes);
+        let ranks = self.ranks_of(job, task);
         let fits = |node: &&Node| {
             let claim = self.claimed_on(job, task.key, job.needs(task), node).unwrap_or_default();
             node.record.host != host
@@ -166,7 +167,7 @@ impl Cluster {
                 && self.may_use(job, node)
                 && self.has_gpu_type(job, node)
                 && task.slots <= node.record.slots
-                && claim.fit_in(&self.supplies.has(node.record.host))
+                && (ranks.is_some() || claim.fit_in(&self.supplies.has(node.record.host)))
         };
         // A missing program is usually a typo, so report the error promptly instead of waiting for a node that is busy with other jobs.
         let is_promising = |node: &Node| {
@@ -177,6 +178,11 @@ impl Cluster {
         };
         let others =
             nodes.filter_map(|node| self.nodes.get(*node)).filter(fits).filter(|node| is_promising(node));
+        if let Some((ranks, demand)) = ranks.zip(job.request()) {
+            let machines = others.map(|node| self.supplies.has(node.record.host));
+            return ranks.machines_needed(&demand.resources, machines).is_some();
+        }
+
         let needed = usize::from(self.instances(task.key).unwrap_or(1));
         others.take(needed).count() == needed
     }

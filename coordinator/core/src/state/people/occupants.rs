@@ -28,6 +28,9 @@ impl Cluster {
             tasks.into_iter().filter_map(move |key| {
                 let task = self.tasks.get(key)?;
                 let job = self.jobs.get(&task.job)?;
+                if let Some(part) = self.part_on(key, node.record.key) {
+                    return Some((task, self.work_of_claim(job, node, 1, Some(part.resources))));
+                }
                 Some((task, self.work_on(job, node, job.needs(task).slots(node.record.slots))))
             })
         })

@@ -90,18 +90,23 @@ impl Cluster {
             let has = u64::from(held.limits.get(name).copied().unwrap_or(0));
             let is_memory = self.is_memory_limit(name);
             // All amounts are in thousandths of a unit.
-            let of_machines = |work: &Work| match name.as_str() {
-                CORES => work.amount.millicores,
-                GPUS => work.amount.gpus.saturating_mul(1_000),
-                _ if is_memory => work.memory_mib.saturating_mul(1_000),
-                _ => 0,
-            };
+            let of_machines = |work: &Work| self.thousandths(name, work.without_borrowed());
             let needs = of_machines(&work).saturating_add(named * 1_000);
             let has = of_machines(&held.work).saturating_add(has * 1_000);
             let is_beyond = needs > 0 && has.saturating_add(needs) > u64::from(*each) * 1_000;
             let (has, needs) = (has.div_ceil(1_000), needs.div_ceil(1_000));
             is_beyond.then(|| Share { name: name.clone(), each: *each, has, needs, is_memory })
         })
+    }
+
+    /// How much of the built-in limit `name` is in `work`, in thousandths of a unit; 0 for all other limits.
+    pub(super) fn thousandths(&self, name: &str, work: Work) -> u64 {
+        match name {
+            CORES => work.amount.millicores,
+            GPUS => work.amount.gpus.saturating_mul(1_000),
+            _ if self.is_memory_limit(name) => work.memory_mib.saturating_mul(1_000),
+            _ => 0,
+        }
     }
 
     /// Whether the per-user limit `name` is the built-in memory limit.
@@ -120,9 +125,14 @@ impl Cluster {
         if self.shares.is_empty() {
             return None;
         }
+        self.owner_exceeds(job, self.work_on(job, node, slots).times(nodes.into()))
+    }
+
+    /// Returns the first limit that the job's owner would exceed with one more task that needs `work`.
+    pub(in crate::state) fn owner_exceeds(&self, job: &Job, work: Work) -> Option<Share> {
         let people = &self.accounts.get(&job.record.account)?.people;
         let nothing = HeldResources::default();
         let held = people.get(&job.owner).map_or(&nothing, |recent| &recent.held);
-        self.share_beyond(job, self.work_on(job, node, slots).times(nodes.into()), held)
+        self.share_beyond(job, work, held)
     }
 }

@@ -10,7 +10,7 @@ use crate::state::keys;
 use crate::state::records::{SubtaskRecord, TaskRecord};
 use crate::state::step::Step;
 use lote_types::model::{
-    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Resources, TaskKey, is_gpu_type,
+    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey, is_gpu_type,
 };
 
 /// The rule for the size of one task's claim, which depends on the machine and the node.
@@ -23,6 +23,11 @@ pub struct ClaimSize {
 }
 
 impl ClaimSize {
+    /// The rule for `count` of the task's ranks.
+    pub fn part(self, ranks: Ranks, count: u32) -> ClaimSize {
+        ClaimSize { least: ranks.part(&self.least, count), ..self }
+    }
+
     /// Computes the claim on a node with `node_slots` slots, whose machine has the total resources `has`.
     pub fn on(&self, has: &Resources, node_slots: u16) -> Resources {
         if self.is_whole_machine {
@@ -100,7 +105,10 @@ impl Cluster {
 
     /// The resources that a multi-node task claims on one of its nodes.
     pub(in crate::state) fn member_claim(&self, job: &Job, task: TaskKey, node: &Node) -> Option<Claim> {
-        let resources = self.claimed_on(job, task, Needs::of(1), node)?;
+        let resources = match self.part_on(task, node.record.key) {
+            Some(part) => part.resources,
+            None => self.claimed_on(job, task, Needs::of(1), node)?,
+        };
         Some(Claim { host: node.record.host, resources, limits: Vec::new() })
     }
 

@@ -3,6 +3,7 @@
 //! A job declares once the resources that each of its tasks needs. A task holds them from its assignment to a node until its processes have
 //! ended, so neither a machine nor a limit is ever promised twice, whichever pools, nodes and hosts share it.
 
+use crate::state::INSTANCES_MAX;
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
 use crate::state::keys;
@@ -237,6 +238,23 @@ impl Cluster {
                 "{name:?} is no type of GPUs to ask for; write a type and a number, like `a100:2`."
             ));
         }
+        if let Some(ranks) = request.ranks {
+            if !ranks.can_divide(&request.resources) {
+                return refuse(format!(
+                    "The job's {} ranks cannot share {} equally.",
+                    ranks.count, request.resources
+                ));
+            }
+            if request.is_exclusive
+                || request.memory_growth > 0
+                || !(1..=INSTANCES_MAX).contains(&ranks.machines_max)
+            {
+                return refuse(format!(
+                    "A job that may be divided has 1 to {INSTANCES_MAX} machines, is not exclusive, and its memory does not grow."
+                ));
+            }
+        }
+
         let mut request = request.clone();
         request.limits.sort();
         request.limits.dedup();
@@ -404,7 +422,8 @@ impl Cluster {
     pub fn grant_of(&self, task: TaskKey, node: Option<NodeKey>) -> Grant {
         let request = self.tasks.get(task).and_then(|task| self.jobs.get(&task.job)?.request());
         let Some(request) = request else { return Grant::default() };
-        let mut resources = self.wanted(request, task);
+        let part = node.and_then(|node| self.part_on(task, node));
+        let mut resources = part.map_or_else(|| self.wanted(request, task), |part| part.resources);
         let node = node.and_then(|node| self.node(node));
         if let Some(node) = node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool)) {
             // The task gets all cores and GPUs. Its memory is limited only if it asked for an amount.

@@ -11,20 +11,39 @@ use crate::state::step::Step;
 use lote_types::model::{AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints};
 use lote_types::spec::{JobSpec, PoolRulesPatch};
 use lote_types::words::duration;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 pub use lote_types::model::pool::FIRST_POOL;
+
+/// Maximum number of preemptible QOS names in a pool, and of bytes in each.
+const QOS_MAX: usize = 64;
 
 fn invalid(why: String) -> Refusal {
     Refusal::new(RefusalCode::InvalidPropertyValue).because(why)
 }
 
 fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
-    let numbers =
-        [rules.default_time_s, rules.max_time_s, rules.overdue_s, rules.wait_s, rules.keep_cores_per_gpu];
+    let numbers = [
+        rules.default_time_s,
+        rules.max_time_s,
+        rules.overdue_s,
+        rules.wait_s,
+        rules.keep_cores_per_gpu,
+        rules.reclaim_idle_s,
+    ];
     if numbers.contains(&Some(0)) || rules.memory_per_core_mib == Some(0) {
         return Err(invalid("A rule of a pool cannot be 0; `none` removes the rule.".to_owned()));
     }
+
+    let is_name = |name: &String| {
+        (1..=QOS_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
+    };
+    if rules.preemptible_qos.len() > QOS_MAX || !rules.preemptible_qos.iter().all(is_name) {
+        return Err(invalid(format!(
+            "A pool has at most {QOS_MAX} QOS names, each of 1 to {QOS_MAX} characters without spaces; `none` removes them."
+        )));
+    }
+
     match (rules.default_time_s, rules.max_time_s) {
         (Some(default), Some(max)) if default > max => Err(invalid(format!(
             "The default time limit, {}, is above the longest, {}.",
@@ -49,7 +68,7 @@ impl Cluster {
         let was_default =
             self.pools(step.account, None).find(|pool| pool.spec.rules.is_default && pool.key != key);
         if let Some((other, old)) =
-            was_default.filter(|_| rules.is_default).map(|pool| (pool.key, pool.spec.rules))
+            was_default.filter(|_| rules.is_default).map(|pool| (pool.key, pool.spec.rules.clone()))
         {
             self.store_rules(step, other, PoolRules { is_default: false, ..old });
         }
@@ -58,9 +77,18 @@ impl Cluster {
     }
 
     fn store_rules(&mut self, step: &mut Step, key: PoolKey, rules: PoolRules) {
-        let Some(pool) = self.pools.get_mut(&key) else { return };
-        Arc::make_mut(&mut pool.record.spec).rules = rules;
-        pool.store(step, PoolChange::Spec { has_packages: false });
+        // Lending decides whether the running preemptible tasks count against their owners' limits.
+        let mut nodes = Vec::new();
+        if self.lends(key) != rules.lends {
+            nodes.extend(self.nodes_of(key, None).map(|node| node.key));
+            step.dispatch.insert(key);
+        }
+
+        self.recount(&nodes, Cluster::yields_to_later_jobs, |cluster| {
+            let Some(pool) = cluster.pools.get_mut(&key) else { return };
+            Arc::make_mut(&mut pool.record.spec).rules = rules;
+            pool.store(step, PoolChange::Spec { has_packages: false });
+        });
         step.event(Event::PoolChanged(key));
     }
 
@@ -72,10 +100,9 @@ impl Cluster {
         })
     }
 
-    pub(in crate::state) fn rules_of(&self, job: &Job) -> PoolRules {
-        self.pool_by_id(job.record.account, &job.record.spec.pool)
-            .map(|pool| pool.spec.rules)
-            .unwrap_or_default()
+    pub(in crate::state) fn rules_of(&self, job: &Job) -> &PoolRules {
+        static NONE: LazyLock<PoolRules> = LazyLock::new(PoolRules::default);
+        self.pool_by_id(job.record.account, &job.record.spec.pool).map_or(&NONE, |pool| &pool.spec.rules)
     }
 
     /// Refuses a new task whose time limit exceeds its pool's maximum.

@@ -48,7 +48,7 @@ impl Cluster {
         let room = most.saturating_sub(node.load.slots());
         let slots = needs.slots(node.record.slots);
         let fits = task.place == TaskPlace::Ready
-            && !self.gangs.contains_key(&key)
+            && (!self.gangs.contains_key(&key) || (self.is_divided(key) && self.open_subtask(key).is_none()))
             && task.ending != Some(Ending::Closed)
             && job.record.state == JobState::Active
             && job.below_parallel_limit(0)
@@ -69,6 +69,7 @@ impl Cluster {
         if self.is_too_old(step, key) {
             return None;
         }
+        self.forget_division(step, key);
         self.note_overdue_start(step, job_key);
         let place = match readiness {
             PreparationStatus::Underway | PreparationStatus::Needed { waits: true } => {

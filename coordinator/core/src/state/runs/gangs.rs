@@ -25,7 +25,7 @@ use crate::state::records::{
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
 use lote_types::model::{
-    AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey, Timestamp,
+    AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey, Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, TaskDirectory};
 use lote_types::typed::hostlist;
@@ -75,7 +75,10 @@ impl Cluster {
                 record.task, record.job
             ))
         })?;
-        job.gangs.insert(record.task);
+        // A divided task waits among the ordinary tasks.
+        if !self.divisions.contains_key(&record.task) {
+            job.gangs.insert(record.task);
+        }
         self.gangs.insert(record.task, Gang { record, subtasks: BTreeMap::new() });
         Ok(())
     }
@@ -139,17 +142,15 @@ impl Cluster {
 
     /// Removes the multi-node record (gang) and the subtasks of a task that is being removed.
     pub(in crate::state) fn forget_gang(&mut self, step: &mut Step, task: &TaskRecord) {
-        let Some(gang) = self.gangs.remove(&task.key) else { return };
-        step.delete(keys::gang(task.account, task.key));
-        step.gangs.remove(&task.key);
-        self.forget_gang_end(step, task.account, task.key);
+        if !self.gangs.contains_key(&task.key) {
+            return;
+        }
+
         let job_id = self.jobs.get_mut(&task.job).map(|job| {
             job.gangs.remove(&task.key);
             job.record.id.as_str().to_owned()
         });
-        for key in gang.subtasks.into_values() {
-            let Some(record) = self.subtasks.remove(&key) else { continue };
-            self.count_subtask(&record, false);
+        for record in self.remove_gang(step, task.account, task.key) {
             let node = record.node;
             if self.nodes.contains_key(node) {
                 if record.is_out() {
@@ -161,9 +162,32 @@ impl Cluster {
                 step.event(Event::Clean { node, directory });
             }
             self.touch_around(step, task.job, Some(node), None);
-            step.delete(keys::subtask(record.account, key));
-            self.forget_container(step, record.account, key);
         }
+    }
+
+    /// Deletes the records that make a task a gang, and returns its subtasks.
+    pub(super) fn remove_gang(
+        &mut self,
+        step: &mut Step,
+        account: AccountId,
+        task: TaskKey,
+    ) -> Vec<SubtaskRecord> {
+        let Some(gang) = self.gangs.remove(&task) else { return Vec::new() };
+        step.delete(keys::gang(account, task));
+        step.gangs.remove(&task);
+        self.forget_gang_end(step, account, task);
+
+        let subtasks: Vec<_> = gang.subtasks.values().filter_map(|key| self.subtasks.remove(key)).collect();
+        for record in &subtasks {
+            self.count_subtask(record, false);
+            step.delete(keys::subtask(account, record.key));
+            self.forget_container(step, account, record.key);
+        }
+
+        if self.divisions.remove(&task).is_some() {
+            step.delete(keys::division(account, task));
+        }
+        subtasks
     }
 }
 
@@ -222,31 +246,49 @@ impl Cluster {
     ) -> Reply {
         step.spend_all(nodes.len())?;
         let none = Ok(Outcome::Assigned(Vec::new()));
-        let mut nodes = nodes.to_vec();
-        if self.is_of_slurm(key) {
-            // Sort by host name: scripts assume that the first host in the sorted list runs the script and rank 0.
-            nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
-        }
-        let nodes = &nodes[..];
+        let nodes = self.in_order_of_ranks(key, nodes.to_vec());
         let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return none };
         let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
             return none;
         };
         let fits = nodes.len() == usize::from(gang.record.instances)
             && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
-            && task.place == TaskPlace::Ready
-            && task.ending != Some(Ending::Closed)
-            && self.open_subtask(key).is_none()
-            && job.record.state == JobState::Active
-            && job.below_parallel_limit(0)
-            && job.offers(key)
+            && !self.is_divided(key)
+            && self.may_take_nodes(job, task)
             && self.gang_nodes(key, nodes.iter().copied()).count() == nodes.len()
             && self.nodes.get(primary).is_some_and(|node| {
                 self.owner_lacks_share(job, node, task.slots, gang.record.instances).is_none()
             });
-        if !fits {
+        if !fits || self.is_too_old(step, key) {
             return none;
         }
+        self.place_gang(step, key, &nodes)
+    }
+
+    pub(super) fn in_order_of_ranks(&self, key: TaskKey, mut nodes: Vec<NodeKey>) -> Vec<NodeKey> {
+        if self.is_of_slurm(key) {
+            // Sort by host name: scripts assume that the first host in the sorted list runs the script and rank 0.
+            nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
+        }
+        nodes
+    }
+
+    /// Whether the task and its job allow a new attempt on several nodes.
+    pub(super) fn may_take_nodes(&self, job: &Job, task: &TaskRecord) -> bool {
+        task.place == TaskPlace::Ready
+            && task.ending != Some(Ending::Closed)
+            && self.open_subtask(task.key).is_none()
+            && job.record.state == JobState::Active
+            && job.below_parallel_limit(0)
+            && job.offers(task.key)
+    }
+
+    /// Begins an attempt on nodes that the caller has checked.
+    pub(super) fn place_gang(&mut self, step: &mut Step, key: TaskKey, nodes: &[NodeKey]) -> Reply {
+        let none = Ok(Outcome::Assigned(Vec::new()));
+        let Some((task, gang)) = self.tasks.get(key).zip(self.gangs.get(&key)) else { return none };
+        let Some((job, &primary)) = self.jobs.get(&task.job).zip(nodes.first()) else { return none };
+
         let (job_key, account, attempt, now) = (task.job, task.account, task.attempt.next(), step.now);
         let known = gang.subtasks.clone();
         let readiness = |node: &NodeKey| self.nodes.get(node).map(|node| (node, self.readiness(job, node)));
@@ -258,9 +300,6 @@ impl Cluster {
                 PreparationStatus::Ready | PreparationStatus::Underway | PreparationStatus::Barred => None,
             })
             .collect();
-        if self.is_too_old(step, key) {
-            return none;
-        }
         self.note_overdue_start(step, job_key);
         for (number, node) in (0..).zip(nodes) {
             let key_of = known.get(&number).copied().unwrap_or_else(|| {
@@ -572,9 +611,10 @@ impl Cluster {
         }
     }
 
-    /// The number of nodes that a multi-node task needs at the same time; `None` for other tasks.
+    /// The number of nodes that a multi-node task needs at the same time; `None` for other tasks, including divided ones.
     pub fn instances(&self, task: TaskKey) -> Option<u16> {
-        self.gangs.get(&task).map(|gang| gang.record.instances)
+        let gang = self.gangs.get(&task)?;
+        (!self.is_divided(task)).then_some(gang.record.instances)
     }
 
     /// The subtasks from a task's latest assignment, the primary's first.

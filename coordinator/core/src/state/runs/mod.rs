@@ -17,6 +17,8 @@
 //! | `cut_off` | what happens to the runs that outlive their host's lease |
 //! | `restarts` | why a task starts again, and whether it may |
 //! | `chores`, `gangs` | the rules that only preparations and releases, or multi-node tasks, have |
+//! | `divisions` | whether a task may start in unequal parts on several nodes |
+//! | `idle` | when a task that leaves its GPUs idle is ended |
 //! | `gang_ends` | whether the exit of a multi-node task counts |
 //! | `facts`, `containers`, `past` | nothing: they store details of attempts for people to read |
 
@@ -24,11 +26,13 @@ pub(super) mod assign;
 pub(super) mod chores;
 pub(super) mod containers;
 mod cut_off;
+pub(super) mod divisions;
 pub(super) mod ends;
 pub(super) mod exits;
 mod facts;
 pub(super) mod gang_ends;
 pub(super) mod gangs;
+pub(super) mod idle;
 mod loss;
 pub(super) mod past;
 pub mod preemption;

@@ -6,7 +6,7 @@
 
 use crate::state::cluster::Cluster;
 use crate::state::index::Job;
-use crate::state::records::{Ending, JobRecord, TaskPlace};
+use crate::state::records::{Ending, JobRecord, TaskPlace, TaskRecord};
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
@@ -24,6 +24,8 @@ pub struct Victim {
     /// The priority of the task's job.
     pub priority: i16,
     pub started: Timestamp,
+    /// Set if the task gives way only because it is idle: the time from which it may be ended.
+    pub idle_until: Option<Timestamp>,
 }
 
 impl Job {
@@ -35,7 +37,7 @@ impl Job {
 impl Victim {
     /// The time from which the task may be preempted.
     pub fn earliest(&self) -> Timestamp {
-        self.started.plus_ms(PREEMPTED_AFTER_MS)
+        self.idle_until.unwrap_or(self.started.plus_ms(PREEMPTED_AFTER_MS))
     }
 }
 
@@ -79,32 +81,47 @@ impl Cluster {
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
         let runs = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
         let (slots, priority) = (task.slots, job.record.spec.priority);
-        (runs && !is_manager).then_some(Victim { attempt, slots, priority, started: task.started? })
+        (runs && !is_manager).then_some(Victim {
+            attempt,
+            slots,
+            priority,
+            started: task.started?,
+            idle_until: None,
+        })
     }
 
-    /// Whether a task of `job` with the start time `started` may be preempted for the waiting job `waiter`.
+    /// Whether a task with the start time `started` may be preempted for the waiting job `waiter`.
     ///
     /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible task yields to a higher-priority job in
-    /// its account, and to a non-preemptible job that was already waiting when the task started.
-    pub fn gives_way(&self, job: JobKey, started: Timestamp, waiter: JobKey) -> bool {
-        let Some(job) = self.jobs.get(&job).filter(|job| job.may_be_preempted()) else { return false };
+    /// its account, and to every ordinary job but those of a lower priority there. Beyond its owner's limit it yields to these too, if they
+    /// are another person's. A job from before cluster version 12 yields only to ordinary jobs that waited when the task started.
+    pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
+        let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else { return false };
         let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else { return false };
         let (own, other) = (&job.record, &waiter.record);
         let gives_way =
             match (own.account == other.account).then(|| own.spec.priority.cmp(&other.spec.priority)) {
                 Some(Ordering::Less) => job.is_preemptible() || own.spec.pool == other.spec.pool,
-                Some(Ordering::Greater) => false,
+                Some(Ordering::Greater) => {
+                    !waiter.is_preemptible() && job.owner != waiter.owner && self.is_beyond_limit(task)
+                }
                 Some(Ordering::Equal) | None => {
-                    job.is_preemptible() && !waiter.is_preemptible() && waiter.waiting_since() <= started
+                    job.is_preemptible()
+                        && !waiter.is_preemptible()
+                        && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
                 }
             };
         gives_way && self.version() >= ClusterVersion::V11
     }
 
-    /// Returns the attempt as a preemption candidate if it is running and [gives way](Cluster::gives_way) to the job `waiter`.
+    /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives way](Cluster::gives_way) to the job `waiter`.
     pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
-        let job = self.tasks.get(attempt.task)?.job;
-        self.to_put_back(attempt).filter(|victim| self.gives_way(job, victim.started, waiter))
+        let task = self.tasks.get(attempt.task)?;
+        let victim = self.to_put_back(attempt)?;
+        if self.gives_way(task, victim.started, waiter) {
+            return Some(victim);
+        }
+        Some(Victim { idle_until: Some(self.reclaimable_from(task, waiter)?), ..victim })
     }
 
     /// The jobs that may be preempted and have a task on a node.
@@ -116,7 +133,8 @@ impl Cluster {
             .map(|job| &job.record)
     }
 
-    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum time.
+    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum time. Idle attempts are first
+    /// checked by their workers.
     pub(in crate::state) fn make_room(
         &mut self,
         step: &mut Step,
@@ -125,8 +143,10 @@ impl Cluster {
     ) -> Reply {
         step.spend_all(attempts.len())?;
         for attempt in attempts {
-            if self.victim_for(*attempt, waiter).is_some_and(|victim| step.now >= victim.earliest()) {
-                self.want_back(step, attempt.task, Ending::Requeue);
+            match self.victim_for(*attempt, waiter).filter(|victim| step.now >= victim.earliest()) {
+                Some(Victim { idle_until: Some(_), .. }) => self.ask_if_idle(step, attempt.task, waiter),
+                Some(_) => self.want_back(step, attempt.task, Ending::Requeue),
+                None => {}
             }
         }
         Ok(Outcome::Done)

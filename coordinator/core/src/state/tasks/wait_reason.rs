@@ -98,6 +98,8 @@ pub enum WaitReason {
     Share {
         share: Share,
         owner: Option<String>,
+        /// The option with which the job could borrow resources that are free now.
+        borrows_with: Option<String>,
     },
     /// The task requests more resources than any machine of its pool has.
     MachineTooSmall {
@@ -112,6 +114,13 @@ pub enum WaitReason {
     MachinesBusy {
         needs: u16,
         with_room: u16,
+    },
+    /// The task may be divided, and the machines have room for too few of its ranks.
+    Ranks {
+        needs: u32,
+        room: u32,
+        /// Whether this holds even for empty machines.
+        is_too_large: bool,
     },
     /// No machine that the job may use has GPUs of this type.
     NoGpuType {
@@ -143,6 +152,7 @@ impl WaitReason {
                 *nodes > 0 && disabled + failed >= *nodes && resizing_to.is_none()
             }
             WaitReason::Share { share, .. } => share.needs > share.each.into(),
+            WaitReason::Ranks { is_too_large, .. } => *is_too_large,
             WaitReason::NoPool { .. }
             | WaitReason::NoGpuType { .. }
             | WaitReason::Start(Obstacle::Never(_) | Obstacle::HeldByCluster(_))
@@ -243,7 +253,7 @@ WaitReason::NoMounts => f.write_str("no machine that it may use can mount its fo
             WaitReason::Limit { name, most } => {
                 write!(f, "it needs `{name}`, of which {most} may be in use and are (`lote limit list`)")
             }
-            WaitReason::Share { share, owner } => {
+            WaitReason::Share { share, owner, borrows_with } => {
                 let amount = |units: u64| if share.is_memory { Mib(units).to_string() } else { units.to_string() };
                 let (owner, name) = (owner.as_deref().unwrap_or("the account"), &share.name);
                 let (has, needs, each) = (amount(share.has), amount(share.needs), amount(share.each.into()));
@@ -254,7 +264,14 @@ WaitReason::NoMounts => f.write_str("no machine that it may use can mount its fo
                 } else {
                     write!(f, "needs {needs} of `{name}`; {owner} has {has}, and one person may have at most {each}")?;
                 }
-                f.write_str(" (`lote limit list`)")
+                f.write_str(" (`lote limit list`)")?;
+                borrows_with.iter().try_for_each(|option| write!(f, "; with {option} it could borrow what is free"))
+            }
+            WaitReason::Ranks { needs, room, is_too_large: true } => {
+                write!(f, "needs room for {needs} ranks; the machines of its pool hold at most {room}")
+            }
+            WaitReason::Ranks { needs, room, .. } => {
+                write!(f, "needs room for {needs} ranks; the machines have room for {room} now")
             }
             WaitReason::MachineTooSmall { needs, has } => {
                 write!(f, "needs {needs}; the largest machine of its pool has {}", has.short_of(needs))

@@ -52,6 +52,7 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
         is_resumed: false,
         is_interactive: false,
         notification: None,
+        may_idle: false,
         manager,
         preparation,
         release,
@@ -81,6 +82,7 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     let others = job.changed_others(&OTHERS);
     let (pool, auto_pool) = split(pool_info(&mut job)?);
     Ok(JobPatch {
+        may_idle: None,
         slurm: None,
         display_name: None,
         request: None,
@@ -103,6 +105,7 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let pool = pool_info(&mut job)?.ok_or_else(|| Error::missing("poolInfo"))?;
     let (pool, auto_pool) = split(Some(pool));
     Ok(JobPatch {
+        may_idle: None,
         slurm: None,
         display_name: None,
         request: None,

@@ -14,6 +14,7 @@ use lote_shared::model::{
     TaskConstraints, TaskId, TaskTies, Terminal, WarnBefore,
 };
 use lote_shared::spec::process::Process;
+use lote_shared::spec::slurm::GATHER;
 use lote_shared::spec::{JobSpec, MultiInstance, TaskSpec};
 use lote_shared::typed::shell;
 use serde_json::json;
@@ -24,8 +25,6 @@ const VARIABLES_MAX: usize = 256 * 1_024;
 const SLURM_PROTOCOL: u32 = 10;
 /// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
 const STEPS_PROTOCOL: u32 = 11;
-/// The coordination command that connects the nodes of a job from `sbatch --nodes`.
-const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// Builds the job, which has no owner yet, and the template of its tasks. `person` is the user whose identity a worker has confirmed.
 pub(super) fn build(
@@ -87,6 +86,12 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
     if needs_host && let Some(image) = &submission.image {
         let why = "a task in a container has no terminal, and no folder or output file on the host";
         return Err(Error::property("image", image, why));
+    }
+
+    let has_ranks = submission.request.as_ref().is_some_and(|demand| demand.ranks.is_some());
+    if has_ranks && (process.slurm.is_none() || submission.nodes() > 1) {
+        let why = "only a job from Slurm's commands that names no number of nodes can be divided";
+        return Err(Error::property("ranks", "", why));
     }
 
     let grows = submission.request.as_ref().is_some_and(|demand| demand.memory_growth > 0);

@@ -148,7 +148,7 @@ fn pool_rules(w: &mut World) {
     for (pool, patch) in [("later", patch.clone()), ("all", patch), ("later", clear)] {
         w.ok(Action::PoolRulesSet { pool: pool_id(pool), patch: Box::new(patch) });
     }
-    let rules = w.pool_record("all").spec.rules;
+    let rules = w.pool_record("all").spec.rules.clone();
     assert_eq!(w.pool_record("later").spec.rules, PoolRules { is_default: false, max_time_s: None, ..rules });
 
     let job = w.job_with(owned("cleo", asking("overdue", cores(1))));

@@ -25,6 +25,8 @@ pub struct Here {
     pub host: String,
     /// All hosts of the job, this host first; empty for a job on one host.
     pub hosts: Vec<String>,
+    /// The job's cores on each of `hosts`; 0 where it has none of its own.
+    pub cores_of_hosts: Vec<u32>,
     pub cluster: String,
     pub task: String,
     /// How often the task has started before.
@@ -60,6 +62,20 @@ pub fn spread(tasks: u32, hosts: u32) -> Vec<u32> {
     (0..hosts).map(|place| tasks / hosts + u32::from(place < tasks % hosts)).collect()
 }
 
+/// Distributes the tasks as evenly as the hosts' `rooms` allow. Tasks for which no host has room are spread evenly.
+pub fn spread_within(tasks: u32, rooms: &[u32]) -> Vec<u32> {
+    let mut smallest_first: Vec<usize> = (0..rooms.len()).rev().collect();
+    smallest_first.sort_by_key(|host| rooms[*host]);
+
+    let mut counts = vec![0; rooms.len()];
+    let mut left = tasks;
+    for (served, host) in smallest_first.into_iter().enumerate() {
+        counts[host] = rooms[host].min(left / (rooms.len() - served) as u32);
+        left -= counts[host];
+    }
+    counts.iter().zip(spread(left, rooms.len() as u32)).map(|(count, more)| count + more).collect()
+}
+
 pub fn per_node(counts: &[u32]) -> String {
     let runs = counts.chunk_by(|one, other| one == other);
     let written = runs.map(|run| match run.len() {
@@ -93,7 +109,8 @@ pub struct JobFacts {
     pub job_id: String,
     /// The id of the array, and the task's index in it.
     pub array_ids: Option<(String, String)>,
-    pub cores_per_node: Option<u32>,
+    /// The cores on each node; empty if they are not known.
+    pub cores_per_node: Vec<u32>,
     pub gpus_per_node: Option<u32>,
 }
 
@@ -106,10 +123,15 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     } else {
         (order.cpus / nodes, order.gpus)
     };
+    let knows_hosts = here.cores_of_hosts.len() == nodes as usize && !here.cores_of_hosts.contains(&0);
     let facts = JobFacts {
         job_id: index.map_or(order.number, |index| order.element_number(order.number, index)).to_string(),
         array_ids: index.map(|index| (order.number.to_string(), index.to_string())),
-        cores_per_node: Some(cores.max(1)),
+        cores_per_node: if knows_hosts {
+            here.cores_of_hosts.clone()
+        } else {
+            vec![cores.max(1); nodes as usize]
+        },
         gpus_per_node: gpus,
     };
     let mut all = of_request(order, facts);
@@ -143,6 +165,20 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     all
 }
 
+/// The number of tasks on each node, from which `mpirun` takes its number of ranks.
+fn tasks_per_node(order: &Order, asked: Option<u32>, cores: &[u32]) -> Vec<u32> {
+    let cores_per_task = order.cpus_per_task.unwrap_or(1).max(1);
+    let rooms: Vec<u32> = cores.iter().map(|cores| (cores / cores_per_task).max(1)).collect();
+    let follows_cores = !rooms.is_empty() && order.ntasks_per_node.is_none();
+
+    let nodes = order.nodes.max(1);
+    match asked {
+        Some(tasks) if follows_cores => spread_within(tasks, &rooms),
+        None if follows_cores && order.is_exclusive => rooms,
+        _ => spread(asked.unwrap_or(nodes), nodes),
+    }
+}
+
 /// The variables that describe what a job has asked for. They do not depend on where, when and as whom it runs.
 pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)> {
     let nodes = order.nodes.max(1);
@@ -160,7 +196,7 @@ pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)>
         ("SLURM_NODEID", "0".to_owned()),
         ("SLURM_PROCID", "0".to_owned()),
         ("SLURM_SUBMIT_DIR", order.submit_dir.clone()),
-        ("SLURM_TASKS_PER_NODE", per_node(&spread(asked.unwrap_or(nodes), nodes))),
+        ("SLURM_TASKS_PER_NODE", per_node(&tasks_per_node(order, asked, &facts.cores_per_node))),
     ];
     let mut add = |name, value: Option<String>| all.extend(value.map(|value| (name, value)));
 
@@ -174,8 +210,11 @@ pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)>
         add("SLURM_ARRAY_TASK_COUNT", array.map(|array| array.count.to_string()));
     }
 
-    add("SLURM_CPUS_ON_NODE", facts.cores_per_node.map(number));
-    add("SLURM_JOB_CPUS_PER_NODE", facts.cores_per_node.map(|cores| per_node(&vec![cores; nodes as usize])));
+    add("SLURM_CPUS_ON_NODE", facts.cores_per_node.first().copied().map(number));
+    add(
+        "SLURM_JOB_CPUS_PER_NODE",
+        (!facts.cores_per_node.is_empty()).then(|| per_node(&facts.cores_per_node)),
+    );
     add("SLURM_CPUS_PER_TASK", order.cpus_per_task.map(number));
     add("SLURM_NTASKS", asked.map(number));
     add("SLURM_NPROCS", asked.map(number));
@@ -285,6 +324,25 @@ mod tests {
             ("SLURM_RESTART_COUNT", "2"),
         ] {
             assert_eq!(set[name], value, "{name}");
+        }
+    }
+
+    #[test]
+    fn tasks_follow_the_cores_of_each_node() {
+        for (is_exclusive, ntasks, cpus_per_task, cores, expected) in [
+            (true, None, None, vec![8], "8"),
+            (true, None, Some(3), vec![8, 4], "2,1"),
+            (true, Some(3), None, vec![8, 8], "2,1"),
+            (false, None, Some(2), vec![2, 2], "1(x2)"),
+            (false, Some(18), None, vec![2, 8, 8], "2,8(x2)"),
+            (false, Some(4), Some(2), vec![6, 2], "3,1"),
+            (false, Some(5), None, vec![1, 1], "3,2"),
+        ] {
+            let order =
+                Order { is_exclusive, ntasks, cpus_per_task, nodes: cores.len() as u32, ..Order::default() };
+            let set = set(&order, &Here { cores_of_hosts: cores.clone(), ..here("1") });
+            assert_eq!(set["SLURM_TASKS_PER_NODE"], expected, "{order:?}");
+            assert_eq!(set["SLURM_JOB_CPUS_PER_NODE"], per_node(&cores));
         }
     }
 

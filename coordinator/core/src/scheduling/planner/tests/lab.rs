@@ -9,6 +9,7 @@ use crate::state::machines::SLOTS_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, Event};
 use lote_types::model::*;
+use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -87,6 +88,13 @@ impl Ask {
         Ask { demand: Demand { is_preemptible: true, ..self.demand }, ..self }
     }
 
+    /// Makes each core a rank.
+    pub fn divisible(self) -> Ask {
+        let ranks =
+            Ranks { count: self.demand.resources.cores, machines_max: 200, is_memory_per_machine: false };
+        Ask { demand: Demand { ranks: Some(ranks), ..self.demand }, ..self }
+    }
+
     pub fn gpu_type(self, name: &str) -> Ask {
         Ask { demand: Demand { gpu_type: Some(name.to_owned()), ..self.demand }, ..self }
     }
@@ -125,11 +133,20 @@ pub struct Lab {
     queued: BTreeMap<NodeKey, VecDeque<AttemptRef>>,
     /// The job of each task that was preempted.
     pub preempted: Vec<String>,
+    /// The attempts that workers find idle when they are asked.
+    pub idle: BTreeMap<AttemptRef, IdleSpan>,
 }
 
 impl Lab {
     pub fn new(machines: &[Resources]) -> Lab {
         Lab::on(World::new(), machines)
+    }
+
+    /// Makes the first `count` workers speak today's protocol.
+    pub fn upgraded(mut self, count: usize) -> Lab {
+        (0..count)
+            .for_each(|number| self.label(&format!("m{number}"), PROTOCOL_LABEL, &PROTOCOL.to_string()));
+        self
     }
 
     /// A machine of this size, with 8 GiB for each core unless the size has memory.
@@ -146,7 +163,16 @@ impl Lab {
             w.machine(&format!("m{number}"), Lab::machine(*size));
         }
         let (runs, ends, started, queued) = Default::default();
-        let mut lab = Lab { w, dispatchers: Vec::new(), runs, ends, started, queued, preempted: Vec::new() };
+        let mut lab = Lab {
+            w,
+            dispatchers: Vec::new(),
+            runs,
+            ends,
+            started,
+            queued,
+            preempted: Vec::new(),
+            idle: BTreeMap::new(),
+        };
         lab.add_pool(PoolSpec { follows_machines: true, ..pool_spec("main", 0, SLOTS_MAX) });
         lab
     }
@@ -278,7 +304,7 @@ impl Lab {
                             assert!(accepted(tasks.len()), "the state refused some of {tasks:?}");
                             dispatcher.on_assign_result(node, &tasks);
                         }
-                        Decision::AssignGang { task, .. } => {
+                        Decision::AssignGang { task, .. } | Decision::AssignParts { task, .. } => {
                             assert!(accepted(1), "the state refused task {task}");
                             dispatcher.on_gang_result(task);
                         }
@@ -303,6 +329,14 @@ impl Lab {
                         self.preempted.extend(job.map(|job| job.id.to_string()));
                         self.w.end(node, attempt, killed());
                         self.start_queued(node);
+                    }
+                    Event::ConfirmIdle { node, attempt, question } => {
+                        let report = IdleReport {
+                            attempt,
+                            idle: self.idle.get(&attempt).copied(),
+                            answers: Some(question),
+                        };
+                        self.w.ok(Action::IdleReport { node, report });
                     }
                     Event::NodeFreed { node, .. } => {
                         self.dispatchers.iter_mut().for_each(|dispatcher| dispatcher.on_node_changed(node))

@@ -92,7 +92,11 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
     let (mut successors, mut preempted) = (0, 0);
     for seed in 0..SEEDS / 3 {
         let mut dice = Dice(seed);
-        let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]);
+        let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]).upgraded(3);
+        lab.w.ok(Action::LimitEach {
+            name: "cores".to_owned(),
+            each: Some(if seed % 2 == 0 { 24 } else { 1_000 }),
+        });
         for step in 0..150 {
             let (id, peer) = (format!("j{step}"), format!("peer-m{}", dice.below(3)));
             match dice.below(40) {
@@ -111,6 +115,11 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
                     ..PoolRulesPatch::default()
                 }),
                 18 => lab.fail_over(),
+                19 => lab.add(&id, Ask::of("carl", size(2 + dice.below(20) as u32, 0)).runs(3).divisible()),
+                20 => lab.add(&id, Ask::of("carl", size(12, 0)).tasks(2).runs(5).divisible().preemptible()),
+                21 => {
+                    lab.rules(PoolRulesPatch { lends: Some(dice.below(2) == 0), ..PoolRulesPatch::default() })
+                }
                 _ => {}
             }
             lab.pass(1);

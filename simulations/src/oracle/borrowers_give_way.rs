@@ -1,0 +1,67 @@
+//! Checks that no task beyond its owner's limit keeps another person's ordinary job waiting for longer than its protection and grace time.
+//!
+//! A job is kept waiting if it would fit on a machine without these tasks, and the machine is not reserved for another job. The time starts
+//! again when a host is away or reconnects.
+
+use lote_coordinator::scheduling::Forecast;
+use lote_coordinator::state::planning::{PlannedNode, WaitingTask};
+use lote_coordinator::state::preemption::PREEMPTED_AFTER_MS;
+use lote_coordinator::state::{Cluster, HostState};
+use lote_shared::model::{AttemptRef, JobKey, Timestamp};
+use std::collections::BTreeMap;
+
+/// The grace time, and the time in which the leader notices a silent host.
+const SLACK_MS: u64 = 25_000;
+
+/// Since when each job has waited for each borrowing attempt.
+#[derive(Debug, Default)]
+pub struct Borrowers(BTreeMap<(JobKey, AttemptRef), Timestamp>);
+
+/// The attempts beyond other people's limits without which the task would fit on the node.
+fn in_the_way(cluster: &Cluster, task: &WaitingTask, node: &PlannedNode) -> Vec<AttemptRef> {
+    let mut free = node.has.minus(&node.taken);
+    let mut borrowers = Vec::new();
+    for (holder, claim) in cluster.claims_on_machine(node.machine) {
+        if cluster.person(holder.job) != task.owner && cluster.is_beyond_limit(holder) {
+            free = free.plus(&claim);
+            borrowers.push(holder.attempt_ref());
+        }
+    }
+    if task.fits_in(node, &free) { borrowers } else { Vec::new() }
+}
+
+impl Borrowers {
+    pub fn look(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let before = std::mem::take(&mut self.0);
+        let Some(view) = cluster.planned_pools().find(|view| view.pool.spec.rules.lends) else {
+            return Ok(());
+        };
+        if cluster.hosts().any(|host| host.state != HostState::Joined) {
+            return Ok(());
+        }
+
+        let now = cluster.clock();
+        let reconnected = cluster.hosts().map(|host| host.changed).max().unwrap_or_default();
+        let forecast = Forecast::of(cluster, now);
+        let waiting = view.jobs_by_age().flat_map(|ready| view.first_tasks(ready.job));
+        for task in waiting.filter(|task| !task.is_preemptible && task.machines == 1) {
+            let job = task.record.job;
+            let is_open = |node: &PlannedNode| {
+                let mut others = forecast.reservations().iter().filter(|reservation| reservation.job != job);
+                view.allows_task(&task, node.record.key, &view.held(task.owner))
+                    && !others.any(|reservation| reservation.hosts.contains(&node.record.host))
+            };
+
+            for borrower in
+                view.planned_nodes().filter(is_open).flat_map(|node| in_the_way(cluster, &task, &node))
+            {
+                let since = before.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
+                if now.since_ms(since) > PREEMPTED_AFTER_MS + SLACK_MS {
+                    return Err(format!("job {job} has waited since {since} for the borrower {borrower}"));
+                }
+                self.0.insert((job, borrower), since);
+            }
+        }
+        Ok(())
+    }
+}
