@@ -99,7 +99,8 @@ def test_reading_one_log_after_another_moves_nothing(farm, visit):
     playwright.expect(log).to_have_text("no license\n")
     assert page.locator("canvas[data-map]").get_attribute("data-lit") == letter
     assert not faults(page)
-    page.locator("a.pick", has_text="93").scroll_into_view_if_needed()
+    # In one step, because a live update may replace the row.
+    page.evaluate("""document.querySelector('a.pick[href$="task=93"]').scrollIntoView({ block: "center" })""")
     # Not by the wheel, which moves the page some time after the call has returned.
     page.evaluate("scrollBy(0, 60)")
     place = lambda: page.evaluate("[scrollY, document.querySelector('.tasks').getBoundingClientRect().top]")
