@@ -8,6 +8,7 @@ import shlex
 import pytest
 from harness.promises import NOTHING_IS_LOST, promise
 from lote_cluster import wait_for
+from manual import lines_of
 from test_apart import GpuLab
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
@@ -46,7 +47,8 @@ def wait_for_state(lab: GpuLab, name: str, state: str) -> None:
 
 @pytest.mark.parametrize("bring", ["never", "always"])
 def test_a_shell_takes_a_gpu_from_a_borrowing_sweep(lab, gate, bring):
-    lab.operate("lote limit set gpus --each 1; lote pool set main --lend --preemptible-qos scavenger --reclaim-idle 2h")
+    for line in lines_of("docs/sharing.md", "--reclaim-idle"):
+        lab.operate(line.replace("--each 8", "--each 1"))
     lab.ok("cleo", f"lote job submit --id fit --gpus 1 --array 1-2 -- {gate.wait}")
     wait_for("the advice", lambda: "with --preemptible it could borrow" in lab.ok("cleo", "lote job show fit"))
 
