@@ -225,6 +225,7 @@ impl Running {
                 // These effects concern files and real processes, and this host has neither.
                 Effect::EndStartTask { .. }
                 | Effect::Regrant(_)
+                | Effect::ConfirmIdle { .. }
                 | Effect::LastTry { .. }
                 | Effect::WallClock { .. }
                 | Effect::RemoveDirectories(_)
