@@ -137,7 +137,7 @@ def test_the_queue_never_stands_in_for_another_cluster(ann):
     lab = "/run/bin/lote up --data-dir /run/lab --workers 1 --batch-port 0 --blob-port 0"
     ann.as_root(f"{lab} >/dev/null 2>&1 & echo $! >/run/lab.pid")
     wait_for("the lab", lambda: "lote.env" in ann.as_root("ls -R /run || true"))
-    ann.as_root("kill -KILL $(cat /run/lab.pid)")
+    ann.as_root("lab=$(cat /run/lab.pid); kill -KILL $lab; tail --pid $lab -f /dev/null")
     assert "the worker of this machine" in ann("lote queue", 1)
     assert f"export LOTE_DATA_DIR={ann.home / QUEUE}" in ann("lote down; lote up --detach")
 
