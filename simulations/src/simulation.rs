@@ -487,6 +487,7 @@ impl Packet {
                     HostMessage::Idle { .. } => "idle",
                     HostMessage::Load(_) => "load",
                     HostMessage::Condition(_) => "condition",
+                    HostMessage::Survey(_) => "survey",
                     HostMessage::HaveJobsEnded { .. } => "have-jobs-ended",
                 },
                 frame => kind_of(frame),

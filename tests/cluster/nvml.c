@@ -1,4 +1,5 @@
 /* A stand-in for NVIDIA's library with two GPUs. Files in $STAND_IN say how they are doing: `load-N`, `lost-N` and `process-N`.
+ * `init` has the error code of the driver; with `crash` the library aborts, and with `hang` it waits.
  * Preloaded, it also adds the seconds in `later` to the clock of the worker's thread that reads the GPUs. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,7 +22,12 @@ static unsigned value(const char *name, long gpu) {
     return number;
 }
 
-int nvmlInit_v2(void) { return SUCCESS; }
+int nvmlInit_v2(void) {
+    if (value("crash", 0)) abort();
+    while (value("hang", 0)) usleep(100000);
+    return value("init", 0);
+}
+
 int nvmlShutdown(void) { return SUCCESS; }
 int nvmlDeviceGetCount_v2(unsigned *count) { *count = 2; return SUCCESS; }
 

@@ -34,7 +34,7 @@ class SlurmLab(Lab):
         self.operator.pop("LD_PRELOAD", None)
 
     def anna(self, lines: str) -> str:
-        code, said, complaint = self.person("anna", lines)
+        code, said, complaint = self.person("anna", lines, min(1, len(self.machines) - 1))
         assert code == 0, f"{lines}: {said}{complaint}"
         return said
 

@@ -33,6 +33,9 @@ hostname "$2" && shift 2 && exec "$@"
 
 
 class Machine:
+    #: A command in front of the lines that `start` runs.
+    wrapper = ""
+
     def __init__(self, host: Host, folder: Path, home: Path, ids: dict[str, int]):
         self.host, self.home, self.ids = host, home, ids
         self.etc = folder / f"{host.name}-etc"
@@ -51,7 +54,7 @@ class Machine:
         return ["unshare", "--mount", "--uts", "sh", "-ec", MACHINE, "sh", str(self.etc), self.host.name, *command]
 
     def start(self, line: str, log: Path, environment: dict[str, str]) -> Process:
-        return Process(self.host, self._here("sh", "-ec", f"exec {line}"), log, environment)
+        return Process(self.host, self._here("sh", "-ec", f"exec {self.wrapper} {line}"), log, environment)
 
     def shell(self, lines: str, user: str | None = None, environment: dict[str, str] | None = None):
         """Runs lines of shell as a user, or as root."""

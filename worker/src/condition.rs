@@ -1,17 +1,17 @@
-//! Tells the leader how this worker enforces limits and what is wrong with its GPUs, and tells the keeper (task supervisor) which cores are
-//! not reserved.
+//! Tells the leader how this worker enforces limits and what is wrong with its machine, and tells the keeper (task supervisor) which cores
+//! are not reserved.
 
 use crate::context::HostContext;
 use crate::files::Roots;
 use crate::keeper::wire::Request;
-use crate::users::TaskUsers;
-use lote_shared::model::HostCondition;
+use crate::users::{TaskUsers, ids};
+use lote_shared::model::{HostCondition, HostSurvey};
 use lote_shared::protocol::host::HostMessage;
 use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// An unchanged host condition is resent after this many checks, because a cluster below version 11 drops the report.
+/// Unchanged reports are resent after this many checks, because a cluster of an older version drops them.
 const REPEAT_AFTER: u32 = 60;
 
 pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
@@ -27,8 +27,15 @@ pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
     }
 }
 
+pub fn survey(host: &HostContext) -> HostSurvey {
+    let faults = host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
+    let gpu_model = host.machine.gpus().model().map(str::to_owned);
+    HostSurvey { faults, gpu_model, step_ports: host.step_ports }
+}
+
 pub async fn report(host: Arc<HostContext>, roots: Roots) {
     let mut told = now(&host, &roots);
+    let mut told_survey = HostSurvey::default();
     for looks in (1..=REPEAT_AFTER).cycle() {
         tokio::time::sleep(LOOK_EVERY).await;
         let condition = now(&host, &roots);
@@ -36,6 +43,16 @@ pub async fn report(host: Arc<HostContext>, roots: Roots) {
             host.outgoing.push(HostMessage::Condition(condition.clone()));
         }
         told = condition;
+
+        let survey = survey(&host);
+        for fault in survey.faults.iter().filter(|fault| !told_survey.faults.contains(fault)) {
+            tracing::warn!("{}", fault.message);
+        }
+        // The first report is always sent: a fault that the leader heard of at the welcome may have ended since.
+        if survey != told_survey || looks == 1 {
+            host.outgoing.push(HostMessage::Survey(survey.clone()));
+        }
+        told_survey = survey;
     }
 }
 

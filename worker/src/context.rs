@@ -1,5 +1,6 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
+use crate::address::AnnouncedAddress;
 use crate::attempt::transfer::{Retries, Sink, Source};
 use crate::clock::Clock;
 use crate::folders::Folders;
@@ -16,7 +17,7 @@ use crate::users::TaskUsers;
 use crate::users::here::People;
 use actix::dev::ToEnvelope;
 use actix::{Addr, Handler, Message};
-use lote_shared::model::BootId;
+use lote_shared::model::{BootId, PortRange};
 use lote_shared::protocol::host::NodeGrant;
 use lote_shared::spec::folder::MOUNTS_LABEL;
 use lote_shared::trust;
@@ -53,6 +54,8 @@ pub struct HostContext {
     pub keeper_features: KeeperFeatures,
     pub terminals: Terminals,
     pub machine: Machine,
+    pub step_ports: PortRange,
+    pub address: AnnouncedAddress,
     pub trust: Trust,
     pub reserved_disk_bytes: u64,
     /// The directory to which logs are copied before they are deleted.

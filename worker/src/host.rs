@@ -196,6 +196,8 @@ impl Supervisor {
             keeper_features: features,
             terminals: self.terminals.clone(),
             machine: self.config.shares.clone(),
+            step_ports: self.config.step_ports,
+            address: self.config.address.clone(),
             trust: Trust::new(&self.config.data_dir),
             reserved_disk_bytes: self.config.reserved_disk_bytes,
             kept_logs: self.config.kept_logs.clone(),
@@ -468,6 +470,7 @@ impl Host {
     async fn on_session(&mut self, event: FromSession) {
         match event {
             FromSession::NeedHello(reply) => {
+                self.config.address.settle().await;
                 let hello = self.hello().await;
                 let _ = reply.send(hello);
             }
@@ -502,13 +505,14 @@ impl Host {
         }
         let mut capacity = self.config.capacity.clone();
         capacity.set_gpus(self.context.machine.gpus().usable());
+        capacity.set_gpu_model(self.context.machine.gpus().model());
         capacity.labels.push(self.context.mounts_label());
         Hello {
             name: self.config.name.clone(),
             boot: self.context.boot,
             capacity,
             software: lote_shared::software::name().to_owned(),
-            address: self.config.address.clone(),
+            address: self.config.address.get(),
             nodes: self.nodes.keys().copied().collect(),
             attempts,
             machine: self.config.machine.clone(),
@@ -516,6 +520,7 @@ impl Host {
     }
 
     fn on_welcome(&mut self, welcome: Welcome, restarted: bool) {
+        self.context.outgoing.push(HostMessage::Survey(condition::survey(&self.context)));
         self.context.outgoing.push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {

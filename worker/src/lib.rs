@@ -15,6 +15,7 @@
 //!                                (NodeMachine) (AttemptMachine)
 //! ```
 
+pub mod address;
 pub mod attempt;
 mod beneath;
 pub mod cache;
@@ -66,7 +67,7 @@ use host::{Control, Supervisor};
 use logins::Logins;
 use logs::LogUploads;
 use lote_shared::chunks::{self, ChunkStore};
-use lote_shared::model::{CONTAINERS_LABEL, HostCapacity, Machine, USER_LABEL, USERS_LABEL};
+use lote_shared::model::{CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL};
 use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
 use lote_shared::protocol::files::LOGINS_LABEL;
 use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
@@ -122,7 +123,9 @@ pub struct WorkerConfig {
     /// The program and first arguments that start the keeper (task supervisor); `--dir <data dir>/keeper` is appended.
     pub keeper_command: Vec<OsString>,
     /// The network address at which this host's tasks can be reached; shown as the address of its nodes.
-    pub address: String,
+    pub address: address::AnnouncedAddress,
+    /// The ports at which the other machines of a job reach this one.
+    pub step_ports: PortRange,
     /// Where to listen for peers; empty = only dial.
     pub listen: Vec<Multiaddr>,
     /// The machine's resources, for tasks that request more than slots (such as cores or memory). Shared by all workers in one process.
@@ -218,9 +221,6 @@ impl Worker {
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());
-        let model =
-            crate::machine::gpu_model().map(|model| (lote_shared::model::GPU_MODEL_LABEL.to_owned(), model));
-        config.capacity.labels.extend(model);
         config.capacity.labels.push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
         config.capacity.labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
         if users == TaskUsers::Worker {

@@ -21,8 +21,8 @@ struct CpuTicks {
 }
 
 impl CpuTicks {
-    fn now() -> CpuTicks {
-        CpuTicks::read(&std::fs::read_to_string("/proc/stat").unwrap_or_default())
+    fn now() -> std::io::Result<CpuTicks> {
+        Ok(CpuTicks::read(&std::fs::read_to_string("/proc/stat")?))
     }
 
     /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal. User time includes guest time.
@@ -56,8 +56,9 @@ pub struct LoadReporter {
 impl LoadReporter {
     fn load(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
         let (all_mib, text) = (memory_mib(), std::fs::read_to_string("/proc/meminfo")?);
-        let memory =
-            Part { used_mib: all_mib.saturating_sub(available_mib(&text).unwrap_or(all_mib)), all_mib };
+        let available =
+            available_mib(&text).ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
+        let memory = Part { used_mib: all_mib.saturating_sub(available), all_mib };
         let disk = rustix::fs::statvfs(&self.data_dir)?;
         let mib = |blocks: u64| blocks.saturating_mul(disk.f_frsize) / MIB;
         let disk =
@@ -67,7 +68,7 @@ impl LoadReporter {
 
     /// Sends a load report to the leader periodically, until the future is dropped.
     pub async fn run(self) {
-        let (mut since, mut told) = (CpuTicks::now(), None);
+        let (mut since, mut told) = (CpuTicks::now().unwrap_or_default(), None);
         loop {
             tokio::time::sleep(LOOK).await;
             let is_heard = self.outgoing.has_current_leader();
@@ -76,12 +77,13 @@ impl LoadReporter {
                 told = told.filter(|_| is_heard);
                 continue;
             }
-            let now = CpuTicks::now();
-            match self.load(now.percent_since(since)) {
+            let cpu_percent =
+                CpuTicks::now().map(|now| now.percent_since(std::mem::replace(&mut since, now)));
+            match cpu_percent.and_then(|percent| self.load(percent)) {
                 Ok(load) => self.outgoing.push(HostMessage::Load(load)),
-                Err(error) => tracing::debug!(%error, "could not measure this machine's load"),
+                Err(error) => tracing::warn!(%error, "could not measure this machine's load"),
             }
-            (since, told) = (now, Some(tokio::time::Instant::now()));
+            told = Some(tokio::time::Instant::now());
         }
     }
 }

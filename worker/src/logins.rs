@@ -6,8 +6,8 @@
 
 use crate::clock::Clock;
 use crate::keeper::wire::Credentials;
+use crate::users::ids::is_pool_id;
 use crate::users::rights::acting_as;
-use lote_keeper::users::is_pool_id;
 use lote_shared::model::Timestamp;
 use lote_shared::protocol::files::{Error, Login, LoginTerms};
 use parking_lot::Mutex;
@@ -160,7 +160,8 @@ impl Logins {
 
     fn list(&self) -> io::Result<Vec<PasswdEntry>> {
         let list = Command::new("getent").arg("passwd").stderr(Stdio::null()).output()?;
-        Ok(String::from_utf8_lossy(&list.stdout).lines().filter_map(|line| self.read(line)).collect())
+        let list = crate::users::here::entry_of(&list)?.unwrap_or_default();
+        Ok(list.lines().filter_map(|line| self.read(line)).collect())
     }
 
     fn read(&self, line: &str) -> Option<PasswdEntry> {

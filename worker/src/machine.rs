@@ -5,18 +5,23 @@
 mod cores;
 mod driver;
 mod gpus;
+mod offer;
+pub mod reader;
 
-pub use driver::gpu_model;
+pub use driver::{Card, GpuLook, Reading};
 pub(crate) use gpus::VISIBLE_GPUS;
+pub use reader::read_gpus;
 
 use crate::keeper::scope::allowed_mib;
 use crate::keeper::sys::boottime_ms;
 use cores::Cores;
-use driver::Driver;
 use gpus::Gpus;
-use lote_shared::model::{EnvironmentSetting, NodeKey, Resources, TaskKey};
+use lote_shared::model::{EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey};
+use offer::GpuChoice;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -33,7 +38,9 @@ pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
     std::env::var_os(NUMBER).is_none().then_some(variable)
 }
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+/// A worker waits no longer for its first look at the GPUs, because the lease of its running tasks would end.
+const FIRST_LOOK_WITHIN: Duration = Duration::from_secs(10);
+const ASSUMED_MEMORY_MIB: u64 = 1_024;
 
 /// The node and task that hold a reservation.
 pub type Holder = (NodeKey, TaskKey);
@@ -52,16 +59,19 @@ struct Parts {
 #[derive(Debug, Clone)]
 pub struct Machine {
     has: Resources,
-    driver: Arc<Driver>,
+    memory_fault: Option<MachineFault>,
     parts: Arc<Mutex<Parts>>,
 }
 
 impl Machine {
-    /// Detects this machine's resources. `gpus` overrides the number of GPUs, but `CUDA_VISIBLE_DEVICES` still restricts them.
+    /// Detects this machine's cores and memory. It has only the GPUs that `gpus` or `CUDA_VISIBLE_DEVICES` states.
     pub fn this(gpus: Option<u32>) -> Machine {
-        let driver = Arc::new(Driver::find());
-        let named = std::env::var(driver.variable()).ok();
-        let gpus = Gpus::new(driver.cards(gpus.unwrap_or(0)), driver.is_amd(), named.as_deref(), gpus);
+        let gpus = Gpus::new(GpuChoice::of_worker(gpus));
+        let memory_fault = read_memory_mib().err().map(|error| {
+            let message = format!("only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: {error}; restart the worker with a whole /proc");
+            MachineFault::fatal(FaultSubject::Memory, &message)
+        });
+
         // A CPU quota may allow fewer cores than the affinity mask.
         let usable = std::thread::available_parallelism().map_or(1, usize::from);
         let has = Resources {
@@ -70,27 +80,25 @@ impl Machine {
             gpus: gpus.usable(),
         };
         let parts = Parts { cores: Cores::here(), gpus, ..Parts::default() };
-        Machine { has, driver, parts: Arc::new(Mutex::new(parts)) }
+        Machine { has, memory_fault, parts: Arc::new(Mutex::new(parts)) }
     }
 
-    /// Like [`Machine::this`], but also monitors the GPUs, and fails if `gpus` exceeds the number that the worker may use.
+    /// Like [`Machine::this`], but also finds and monitors the GPUs, and fails if `gpus` exceeds the number that the worker may use.
     pub fn with_gpus(gpus: Option<u32>) -> Result<Machine, String> {
         let machine = Machine::this(gpus);
-        match gpus.filter(|gpus| *gpus > machine.has.gpus) {
-            None => machine
-                .watch_gpus()
-                .map(|()| machine)
-                .map_err(|error| format!("the GPUs cannot be watched: {error}")),
-            Some(gpus) => Err(format!(
-                "--gpus {gpus}: {} names only {}; unset it, or offer fewer",
-                machine.driver.variable(),
-                machine.has.gpus
-            )),
-        }
+        machine
+            .watch_gpus(gpus.unwrap_or(0))
+            .map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
+        machine.gpus().check_count()?;
+        Ok(machine)
     }
 
     pub fn has(&self) -> Resources {
-        self.has
+        Resources { gpus: self.gpus().usable(), ..self.has }
+    }
+
+    pub(crate) fn faults(&self) -> Vec<MachineFault> {
+        self.gpus().fault().into_iter().chain(self.memory_fault.clone()).collect()
     }
 
     /// Caps the cores and memory that the machine offers to tasks.
@@ -110,18 +118,24 @@ impl Machine {
         self.gpus().unused_ms(holder, boottime_ms())
     }
 
-    fn watch_gpus(&self) -> std::io::Result<()> {
-        if !self.driver.can_read() {
-            return Ok(());
-        }
-        let (driver, parts) = (Arc::clone(&self.driver), Arc::downgrade(&self.parts));
-        let watch = move || {
-            while let Some(parts) = parts.upgrade() {
-                sample(&driver, &parts);
-                std::thread::sleep(SAMPLE_EVERY);
-            }
+    /// Starts the thread that reads the GPUs, and waits for its first look.
+    fn watch_gpus(&self, stated: u32) -> io::Result<()> {
+        self.gpus().update(reader::failed_look(&io::ErrorKind::TimedOut.into()), boottime_ms());
+
+        let parts = Arc::downgrade(&self.parts);
+        let (looked, first_look) = sync_channel(1);
+        let note = move |look| {
+            let Some(parts) = parts.upgrade() else { return false };
+            parts.lock().gpus.update(look, boottime_ms());
+            // Only the first look is awaited.
+            let _ = looked.try_send(());
+            true
         };
-        std::thread::Builder::new().name("gpus".into()).spawn(watch).map(drop)
+        std::thread::Builder::new().name("gpus".into()).spawn(move || reader::watch(stated, note))?;
+
+        // After a timeout, the fault from above stands until the look arrives.
+        let _ = first_look.recv_timeout(FIRST_LOOK_WITHIN);
+        Ok(())
     }
 
     /// Subscribes to the list of cores for tasks without reserved cores; empty means all cores.
@@ -188,14 +202,6 @@ impl Parts {
     }
 }
 
-fn sample(driver: &Driver, parts: &Mutex<Parts>) {
-    let cards = parts.lock().gpus.offered_cards();
-    for (name, card) in cards {
-        let reading = driver.read(&card);
-        parts.lock().gpus.note(&name, reading, boottime_ms());
-    }
-}
-
 /// The resources reserved for a running task; released on drop.
 #[derive(Debug)]
 pub struct Seat {
@@ -237,12 +243,16 @@ impl Drop for Seat {
     }
 }
 
-/// This machine's total memory; one gigabyte if unknown.
+/// This machine's total memory. If that is unknown, [`Machine`] reports a fault.
 pub fn memory_mib() -> u64 {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    read_memory_mib().unwrap_or(ASSUMED_MEMORY_MIB)
+}
+
+fn read_memory_mib() -> io::Result<u64> {
+    let info = std::fs::read_to_string("/proc/meminfo")?;
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
-    kib.map_or(1_024, |kib| kib / 1_024)
+    kib.map(|kib| kib / 1_024).ok_or_else(|| io::Error::other("it has no MemTotal"))
 }
 
 #[cfg(test)]

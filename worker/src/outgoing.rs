@@ -4,7 +4,7 @@
 //! The queue lives until the host's actors restart. It records which message carries each attempt's final report. When the leader
 //! acknowledges that message, the node is informed and lets the keeper (task supervisor) discard the exit record.
 
-use lote_shared::model::{AttemptRef, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey};
+use lote_shared::model::{AttemptRef, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, SURVEY_PROTOCOL};
 use lote_shared::protocol::host::{Frame, HostMessage};
 use lote_shared::protocol::session::{Accept, Error, Limits, Resume, Resumed, Session};
 use lote_shared::versions::host as released;
@@ -86,6 +86,8 @@ impl Outgoing {
             (_, message) => message,
         };
         match state.leader {
+            LeaderBuild::Current { protocol } if protocol >= SURVEY_PROTOCOL => state.queue(message),
+            _ if matches!(message, HostMessage::Survey(_)) => {}
             LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => state.queue(message),
             _ if matches!(message, HostMessage::Condition(_)) => {}
             _ if is_of_hook(&message) => state.hold_back(message),
@@ -262,6 +264,7 @@ fn supersedes(new: &HostMessage, earlier: &HostMessage) -> bool {
         }
         (HostMessage::Hook(new), HostMessage::Hook(earlier)) => is_of_prolog(new) == is_of_prolog(earlier),
         (HostMessage::Failed { .. }, HostMessage::Failed { .. })
+        | (HostMessage::Survey(_), HostMessage::Survey(_))
         | (HostMessage::Condition(_), HostMessage::Condition(_)) => true,
         _ => false,
     }

@@ -67,7 +67,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the short suite (the gate) runs.
-pub const CLUSTER_TESTS: [&str; 23] = [
+pub const CLUSTER_TESTS: [&str; 30] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
     "test_examples.py::test_gpus_pipeline_and_output",
@@ -85,6 +85,13 @@ pub const CLUSTER_TESTS: [&str; 23] = [
     "test_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
     "test_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
     "test_results.py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
+    "test_odd_machines.py::test_a_head_node_with_two_networks",
+    "test_odd_machines.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
+    "test_odd_machines.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
+    "test_odd_machines.py::test_libpmix_is_found_or_its_lack_is_named",
+    "test_odd_machines.py::test_locked_memory_is_lowered_only_by_name",
+    "test_odd_machines.py::test_root_of_an_unprivileged_container_serves_people",
+    "test_odd_machines.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
     "test_yardstick.py",
     "test_second_machine.py::test_a_second_machine_in_two_commands",
     "test_sharing.py",

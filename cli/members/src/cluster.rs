@@ -223,11 +223,13 @@ pub fn certificate_names(
 pub fn outward_address() -> IpAddr {
     // 192.0.2.1 is reserved for documentation, so it takes the default route.
     let outward = address_towards(Ipv4Addr::new(192, 0, 2, 1));
-    let near = || {
-        let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
-        neighbours(&routes).into_iter().find_map(address_towards)
-    };
-    outward.or_else(near).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    outward.or_else(|| local_addresses().first().copied()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+/// This machine's address in each network to which it has a route.
+pub fn local_addresses() -> Vec<IpAddr> {
+    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    neighbours(&routes).into_iter().filter_map(address_towards).collect()
 }
 
 /// One address in each network of the kernel's routing table. Physical devices come first, before virtual ones such as container bridges.

@@ -25,6 +25,7 @@ pub mod temporary;
 pub mod up;
 mod up_process;
 pub mod worker;
+mod worker_address;
 
 use std::pin::Pin;
 

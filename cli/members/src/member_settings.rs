@@ -5,6 +5,7 @@ use crate::settings::{self, read_file};
 use anyhow::{Context, bail, ensure};
 use lote_client::data_dir;
 use lote_coordinator::data::upkeep;
+use lote_shared::model::PortRange;
 use lote_shared::network::{Multiaddr, multiaddr};
 use lote_shared::spec::slurm;
 use lote_worker::hooks::Hooks;
@@ -106,7 +107,10 @@ pub struct WorkerArguments {
     /// Address at which other workers fetch large files from this one [default: any free port of every interface]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// IP address that the Azure Batch API shows for this worker's nodes [default: the address used to reach the coordinators]
+    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default: 11100-11999]
+    #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
+    pub step_ports: Option<PortRange>,
+    /// IP address at which the other machines of a job reach this one [default: the address used to reach the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Find other members on the local network by multicast, if addresses have changed
@@ -170,6 +174,7 @@ struct File {
     memory: Option<u64>,
     gpus: Option<u32>,
     label: Option<Vec<String>>,
+    step_ports: Option<PortRange>,
     grace_seconds: Option<u64>,
     storage_grace_seconds: Option<u64>,
     cache_size: Option<u64>,
@@ -221,6 +226,7 @@ pub struct WorkerSettings {
     pub memory_mib: Option<u64>,
     pub gpus: Option<u32>,
     pub labels: Vec<String>,
+    pub step_ports: PortRange,
     pub p2p_bind: Option<SocketAddr>,
     pub advertise: Option<String>,
     pub discover: bool,
@@ -344,6 +350,7 @@ impl WorkerArguments {
             cores: self.cores.or(file.cores),
             memory_mib: self.memory.or(file.memory),
             gpus: self.gpus.or(file.gpus),
+            step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
             labels: if self.label.is_empty() { file.label.unwrap_or_default() } else { self.label },
             p2p_bind: self.p2p_bind.or(file.p2p_bind),
             advertise: self.advertise.or(file.advertise),

@@ -4,6 +4,7 @@ use crate::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
 use lote_client::personal;
 use lote_coordinator::data::upkeep;
+use lote_shared::model::PortRange;
 use lote_shared::spec::slurm;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
@@ -99,6 +100,9 @@ pub struct UpArguments {
     /// port 22 if none is given]
     #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
     pub node_users: Option<u16>,
+    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default: 11100-11999]
+    #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
+    pub step_ports: Option<PortRange>,
     /// File to write once the cluster is ready, with the content of `lote.env`; removed at the end
     #[arg(long, env = "LOTE_READY_FILE")]
     pub ready_file: Option<PathBuf>,
@@ -133,6 +137,7 @@ struct File {
     storage_grace_seconds: Option<u64>,
     task_users: Option<TaskUsers>,
     node_users: Option<u16>,
+    step_ports: Option<PortRange>,
     ready_file: Option<PathBuf>,
 }
 
@@ -168,6 +173,7 @@ pub struct UpSettings {
     /// The settings for the background maintenance of stored file chunks.
     pub storage: upkeep::Settings,
     pub task_users: Option<TaskUsers>,
+    pub step_ports: PortRange,
     /// The port of the SSH server by which people may log in to nodes.
     pub node_users: Option<u16>,
     pub ready_file: Option<PathBuf>,
@@ -258,6 +264,7 @@ impl UpArguments {
             )?,
             task_users: self.task_users.or(file.task_users),
             node_users: self.node_users.or(file.node_users),
+            step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
             ready_file: self.ready_file.or(file.ready_file),
             kept_logs: self.keep_logs.map(std::path::absolute).transpose().context("--keep-logs")?,
         };
@@ -289,6 +296,7 @@ impl UpSettings {
             // The demo's folder is private and short-lived, so tasks run as the user.
             task_users: Some(TaskUsers::Worker),
             node_users: None,
+            step_ports: PortRange::default(),
             ready_file: None,
             kept_logs: None,
         }

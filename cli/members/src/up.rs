@@ -16,6 +16,7 @@ use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_coordinator::state::Admission;
 use lote_shared::model::{HostCapacity, MemberRole};
 use lote_shared::network::{Identity, multiaddr};
+use lote_worker::address::AnnouncedAddress;
 use lote_worker::machine::Machine;
 use lote_worker::users::TaskUsers;
 use lote_worker::users::rights::let_through;
@@ -224,11 +225,12 @@ impl Cluster {
             config.shares = machine.clone();
             config.task_users = Some(task_users);
             config.serves_root = true;
+            config.step_ports = settings.step_ports;
             config.login_port = settings.node_users;
             config.kept_logs = settings.kept_logs.clone();
             config.listen = vec![multiaddr(&p2p_bind.ip().to_string(), 0)];
             if let Some(opening) = &opening {
-                config.address.clone_from(&opening.host);
+                config.address = AnnouncedAddress::fixed(opening.host.clone());
             }
             cluster.workers.push(Worker::start(config).await?);
         }

@@ -17,6 +17,7 @@ use lote_coordinator::join::message::{Member, check_name};
 use lote_coordinator::join::token::Token;
 use lote_shared::model::{HostCapacity, MemberRole};
 use lote_shared::network::{Identity, Multiaddr, PeerId, multiaddr};
+use lote_worker::address::AnnouncedAddress;
 use lote_worker::keeper::scope::is_machine_stopping;
 use lote_worker::machine::{Machine, memory_mib};
 use lote_worker::swarm::Rates;
@@ -73,7 +74,8 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
         capacity,
         crate::up::keeper_command()?,
     );
-    config.address = address(&settings, &config.coordinators);
+    config.address = crate::worker_address::find(&settings, &config.coordinators).await;
+    config.step_ports = settings.step_ports;
     let bind = settings.p2p_bind.unwrap_or_else(|| any_port(&config.address));
     config.listen = vec![multiaddr(&bind.ip().to_string(), bind.port())];
     config.slurm_grace_ms = settings.slurm_grace_ms;
@@ -163,28 +165,11 @@ fn coordinator(member: &Member) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
 }
 
 /// The address at which peers fetch content. A host with a loopback address listens only on loopback.
-fn any_port(address: &str) -> SocketAddr {
-    let is_near = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+fn any_port(address: &AnnouncedAddress) -> SocketAddr {
+    let is_near =
+        address.fault().is_none() && address.get().parse().is_ok_and(|address: IpAddr| address.is_loopback());
     let ip = if is_near { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     SocketAddr::from((ip, 0))
-}
-
-/// The address that nodes report and multi-node tasks use: the listening address, or else the source address towards the coordinators. For
-/// a worker on its coordinator's machine, the source address is loopback.
-fn address(settings: &WorkerSettings, coordinators: &[(PeerId, Vec<Multiaddr>)]) -> String {
-    let all: Vec<String> =
-        coordinators.iter().flat_map(|(_, known)| known).map(Multiaddr::to_string).collect();
-    let near = !all.is_empty() && all.iter().all(|address| address.starts_with("/ip4/127."));
-    let bound = settings.p2p_bind.map(|bound| bound.ip()).filter(|ip| !ip.is_unspecified());
-    let towards = || {
-        let others = all.iter().filter_map(|address| address.split('/').nth(2)?.parse().ok());
-        others.filter_map(cluster::address_towards).next()
-    };
-    let here = || match near {
-        true => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        false => bound.or_else(towards).unwrap_or_else(cluster::outward_address),
-    };
-    settings.advertise.clone().unwrap_or_else(|| here().to_string())
 }
 
 /// The machine's whole capacity, unless the settings name other amounts.

@@ -201,6 +201,9 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     if words.get(1).is_some_and(|word| word == lote_worker::user_process::COMMAND) {
         return lote_worker::user_process::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
+    if words.get(1).is_some_and(|word| word == lote_worker::machine::reader::COMMAND) {
+        return lote_worker::machine::reader::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     if let Some(code) = slurm(&words) {
         return code;
     }

@@ -41,7 +41,11 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         }
     }
 
-    let members = hosts::members();
+    let members = hosts::members()?;
+    if members.len() > 1 {
+        command.envs(hosts::ports::mpi_variables()?);
+    }
+
     let here = Here {
         host: hosts::own_name(),
         cores_of_hosts: members.iter().map(|member| member.node.cores).collect(),

@@ -1,7 +1,7 @@
 //! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC 3339 text.
 
 use crate::states::{MemberState, Reported, TokenState};
-use lote_types::model::{MachineLoad, MemberRole};
+use lote_types::model::{MachineFault, MachineLoad, MemberRole};
 use serde::{Deserialize, Serialize};
 
 /// The answer of `/lote/members`; with [`Machine`], the answer of `/lote/machines`.
@@ -62,6 +62,9 @@ pub struct Machine {
     /// The reason why the worker cannot mount snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_snapshots: Option<String>,
+    /// The worker's looks at its machine that have failed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<MachineFault>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
 }

@@ -39,8 +39,10 @@ pub(super) fn on_cores<T>(cores: &[u32], start: impl FnOnce() -> T) -> T {
         return start();
     }
     let before = sched_getaffinity(None);
-    // Ignore errors: an offline core must not prevent a task from running.
-    let _ = sched_setaffinity(None, &set_of(cores));
+    // An offline core must not prevent a task from running.
+    if let Err(error) = sched_setaffinity(None, &set_of(cores)) {
+        tracing::warn!(%error, cores = list(cores), "could not bind a task to its cores; it may use all cores");
+    }
     let started = start();
     if let Ok(before) = before {
         let _ = sched_setaffinity(None, &before);

@@ -143,8 +143,13 @@ impl Groups {
 
         if let Some(mib) = memory_mib {
             fs::write(path.join("memory.max"), format!("{mib}M"))?;
-            // Forbid swap, or the attempt would swap instead of ending. Ignore errors: the file needs swap accounting in the kernel.
-            let _ = fs::write(path.join("memory.swap.max"), "0");
+            // Forbid swap, or the attempt would swap instead of ending. The file needs swap accounting in the kernel.
+            if let Err(error) = fs::write(path.join("memory.swap.max"), "0") {
+                static WARNED: std::sync::Once = std::sync::Once::new();
+                WARNED.call_once(
+                    || tracing::warn!(%error, "could not forbid swap; tasks above their memory may swap"),
+                );
+            }
         }
         if !denied.is_empty() {
             devices::deny(directory.as_fd(), denied)?;

@@ -29,7 +29,9 @@ pub fn give_memory_back_first() {
     let path = "/proc/self/oom_score_adj";
     let own = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());
     let score = own.unwrap_or(0).max(0) + MEMORY_SCORE;
-    let _ = write(path, score.min(MEMORY_SCORE_MAX));
+    if let Err(error) = write(path, score.min(MEMORY_SCORE_MAX)) {
+        tracing::warn!(%error, "could not write {path}; when memory runs out, the kernel may end services before tasks");
+    }
 }
 
 fn write(path: &str, number: i32) -> io::Result<()> {

@@ -585,7 +585,7 @@ impl Actor for AttemptActor {
         let first = std::mem::take(&mut self.first);
         if self.seat.as_ref().is_some_and(|seat| seat.lacks_gpus) {
             // Report the attempt as lost: the leader assigned the task before it learnt that a GPU had failed.
-            let reason = "a GPU of its machine has fallen off the bus".to_owned();
+            let reason = "a GPU of its machine, or the driver, has failed".to_owned();
             return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
         }
         if first.is_empty() {

@@ -143,13 +143,14 @@ impl ResourceLimits {
         let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
         take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
         take(own, &["--cpuset-cpus"], |_| !self.cores.is_empty());
-        let group = self.job_group.map(|group| format!("--group-add={group}"));
+        let of_gpus = self.gpus.iter().flat_map(|gpus| &gpus.groups);
+        let groups = self.job_group.iter().chain(of_gpus).map(|group| format!("--group-add={group}"));
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
         // Without this option the container inherits the cores of the process that starts it, unless the runtime overrides them.
         let cores =
             (here.has_cores && !cores.is_empty()).then(|| format!("--cpuset-cpus={}", cores.join(",")));
-        Ok(memory.into_iter().chain(cores).chain(group).chain(gpus.into_iter().flatten()).collect())
+        Ok(memory.into_iter().chain(cores).chain(groups).chain(gpus.into_iter().flatten()).collect())
     }
 }
 

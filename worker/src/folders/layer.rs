@@ -3,6 +3,7 @@
 //! The task's user can change the layer at any moment. So no path leaves the layer, and only that user's files are read.
 
 use crate::beneath::open_beneath;
+use crate::users::namespace::is_real_root;
 use lote_shared::folders::index::{ENTRIES_MAX, Entry, Index, PATH_MAX, as_path, invalid, join, split};
 use rustix::fs::{Dir, OFlags};
 use rustix::io::Errno;
@@ -156,7 +157,7 @@ fn origin_of(folder: &File, name: &[u8], above: Option<Vec<u8>>) -> io::Result<O
 
 /// A failure is an error, because a renamed folder would otherwise come back empty.
 fn attribute(folder: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let space = if rustix::process::geteuid().is_root() { "trusted" } else { "user" };
+    let space = if is_real_root() { "trusted" } else { "user" };
     let mut value = [0; 4_096];
     match rustix::fs::fgetxattr(folder, format!("{space}.overlay.{name}"), &mut value[..]) {
         Ok(length) => Ok(Some(value[..length].to_vec())),

@@ -7,6 +7,7 @@ use super::{LAYOUTS, make_folder};
 use crate::attempt::output::as_user;
 use crate::keeper::mounts::NamespacePlan;
 use crate::users::User;
+use crate::users::namespace::is_real_root;
 use crate::users::rights::{self, Owner};
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
@@ -78,7 +79,7 @@ fn overlay(stage: &Stage, number: usize, lower: &str, is_volatile: bool) -> io::
     }
 
     // Without `redirect_dir` a task cannot rename a folder of the snapshot, but user namespaces refuse the option.
-    let rights = if rustix::process::geteuid().is_root() { "redirect_dir=on" } else { "userxattr" };
+    let rights = if is_real_root() { "redirect_dir=on" } else { "userxattr" };
     let volatile = if is_volatile { ",volatile" } else { "" };
     let options = format!(
         "lowerdir={lower},upperdir={UPPER}{number},workdir=work{number},index=off,metacopy=off,{rights}{volatile}"

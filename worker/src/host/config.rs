@@ -1,5 +1,6 @@
 //! Construction and validation of a worker's configuration.
 
+use crate::address::AnnouncedAddress;
 use crate::attempt::http::Limits;
 use crate::attempt::transfer::Retries;
 use crate::keeper::client;
@@ -7,7 +8,7 @@ use crate::machine::Machine;
 use crate::session::Coordinator;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
-use lote_shared::model::HostCapacity;
+use lote_shared::model::{HostCapacity, PortRange};
 use lote_shared::open_files;
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ impl WorkerConfig {
             coordinators,
             capacity,
             keeper_command,
-            address: "127.0.0.1".to_owned(),
+            address: AnnouncedAddress::fixed("127.0.0.1".to_owned()),
+            step_ports: PortRange::default(),
             listen: Vec::new(),
             identity: None,
             machine: lote_shared::machine::hash(),

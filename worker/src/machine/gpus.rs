@@ -1,37 +1,24 @@
 //! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller passes in the driver's readings.
 
 use super::Holder;
-use lote_shared::model::{GpuTrouble, GpuUse, NodeKey};
+use super::driver::{Card, GpuLook, Reading, amd};
+use super::offer::{self, GpuChoice};
+use lote_shared::model::{FaultSubject, GpuTrouble, GpuUse, MachineFault, NodeKey};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 /// The environment variable that tells CUDA programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// The environment variable that tells programs which AMD GPUs they may use.
 pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
+/// Ray refuses [`AMD_GPUS`] without this variable.
+const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
 /// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By default CUDA puts the fastest first.
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
 const BY_PLACE: &str = "PCI_BUS_ID";
 const IDLE_AFTER_MS: u64 = 3_600_000;
 /// An older reading says nothing about the load now.
 const READING_VALID_MS: u64 = 30_000;
-
-/// A GPU as its driver knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Card {
-    pub index: u32,
-    pub uuid: Option<String>,
-    /// The major and minor number of the GPU's device file.
-    pub device: Option<(u32, u32)>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Reading {
-    pub is_lost: bool,
-    pub load_percent: Option<u32>,
-    pub used_mib: Option<u64>,
-    pub all_mib: Option<u64>,
-    pub has_processes: bool,
-    pub has_foreign_process: bool,
-}
 
 /// A GPU that the worker offers.
 #[derive(Debug, Default)]
@@ -55,6 +42,18 @@ impl Gpu {
         self.card.as_ref()?.device
     }
 
+    fn note(&mut self, reading: Reading, now_ms: u64) {
+        self.read_ms = self.read_ms.max(now_ms);
+        // Treat an unknown load as busy.
+        if reading.load_percent != Some(0) {
+            self.busy_ms = self.read_ms;
+        }
+        if let Some(load) = reading.load_percent {
+            self.loads = (self.loads.0 + u64::from(load), self.loads.1 + 1);
+        }
+        self.reading = reading;
+    }
+
     fn idle_ms(&self) -> Option<u64> {
         Some(self.read_ms.saturating_sub(self.busy_ms)).filter(|ms| *ms >= IDLE_AFTER_MS)
     }
@@ -66,26 +65,87 @@ pub(crate) struct Gpus {
     /// All of the machine's GPUs, including any that the worker does not offer.
     cards: Vec<Card>,
     is_amd: bool,
+    choice: GpuChoice,
+    model: Option<String>,
+    /// The fault of the last look.
+    fault: Option<MachineFault>,
+    /// The GPUs of adopted tasks that no look has shown yet.
+    awaited: Vec<(String, Holder)>,
 }
 
 impl Gpus {
-    /// Determines the GPUs that the worker offers. `named` is the worker's own list of visible GPUs, and `count` the number that the
-    /// operator has stated.
-    pub(super) fn new(cards: Vec<Card>, is_amd: bool, named: Option<&str>, count: Option<u32>) -> Gpus {
-        let count = count.map(|count| count as usize);
-        let names = named.map_or_else(|| numbers(count.unwrap_or(cards.len())), visible);
-        let offered = names.into_iter().take(count.unwrap_or(usize::MAX)).map(|name| {
-            let is_it = |card: &&Card| {
-                name.parse() == Ok(card.index)
-                    || card.uuid.as_ref().is_some_and(|uuid| uuid.starts_with(&name))
-            };
-            Gpu { card: cards.iter().find(is_it).cloned(), name, ..Gpu::default() }
-        });
-        Gpus { offered: offered.collect(), cards, is_amd }
+    /// The GPUs that the operator has stated, before any look.
+    pub(super) fn new(choice: GpuChoice) -> Gpus {
+        let mut gpus = Gpus { choice, ..Gpus::default() };
+        gpus.update(GpuLook::default(), 0);
+        gpus
+    }
+
+    pub(super) fn update(&mut self, look: GpuLook, now_ms: u64) {
+        self.fault = look.fault;
+        self.model = look.model.or(self.model.take());
+        if self.has_failed() && !self.offered.is_empty() {
+            return self.offered.iter_mut().for_each(|gpu| gpu.note(Reading::default(), now_ms));
+        }
+
+        if !look.cards.is_empty() && look.is_amd != self.is_amd {
+            self.is_amd = look.is_amd;
+            self.cards.clear();
+        }
+        let readings = offer::merge(&mut self.cards, look.cards);
+
+        let mut earlier = std::mem::take(&mut self.offered);
+        for name in self.choice.names(&self.cards, self.is_amd) {
+            let known = earlier.extract_if(.., |gpu| gpu.name == name).next();
+            let mut gpu = known.unwrap_or(Gpu { name, ..Gpu::default() });
+            let place = offer::place_of(&gpu.name, &self.cards);
+            gpu.card = place.map(|place| self.cards[place].clone());
+            gpu.note(place.map(|place| readings[place].clone()).unwrap_or_default(), now_ms);
+            self.offered.push(gpu);
+        }
+
+        for (name, holder) in std::mem::take(&mut self.awaited) {
+            self.take(&[name], holder, now_ms);
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.fault.as_ref().is_some_and(|fault| fault.is_fatal)
+    }
+
+    /// What the operator should know about the GPUs as a whole.
+    pub fn fault(&self) -> Option<MachineFault> {
+        if self.choice.wants_none(self.is_amd) {
+            return None;
+        }
+        self.fault.clone().or_else(|| {
+            let divided = self.offered.iter().find(|gpu| gpu.card.as_ref().is_some_and(|card| card.is_partitioned))?;
+            let message = format!(
+                "GPU {} is divided with MIG, and a task that holds it uses only one part; list the parts' UUIDs in the worker's {VISIBLE_GPUS}",
+                divided.name
+            );
+            Some(MachineFault::warning(FaultSubject::Gpus, &message))
+        })
+    }
+
+    /// Fails if the worker's own list of visible GPUs is shorter than `--gpus`.
+    pub(super) fn check_count(&self) -> Result<(), String> {
+        let variable = if self.is_amd { AMD_GPUS } else { VISIBLE_GPUS };
+        let named = self.offered.len();
+        match self.choice.count {
+            Some(count) if count as usize > named => {
+                Err(format!("--gpus {count}: {variable} names only {named}; unset it, or offer fewer"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn model(&self) -> Option<&str> {
+        self.model.as_deref()
     }
 
     fn working(&self) -> impl Iterator<Item = &Gpu> {
-        self.offered.iter().filter(|gpu| !gpu.reading.is_lost)
+        self.offered.iter().filter(|gpu| !gpu.reading.is_lost && !self.has_failed())
     }
 
     fn named(&self, names: &[String]) -> impl Iterator<Item = &Gpu> {
@@ -107,7 +167,8 @@ impl Gpus {
     /// Chooses `count` GPUs for a task; `None` if too few remain after a GPU has failed.
     pub(super) fn choose(&self, count: u32) -> Option<Vec<String>> {
         let mut gpus: Vec<(usize, &Gpu)> = self.working().enumerate().collect();
-        if gpus.len() < self.offered.len() && self.free().len() < count as usize {
+        let is_short = gpus.len() < self.offered.len() || self.has_failed();
+        if is_short && self.free().len() < count as usize {
             return None;
         }
         gpus.sort_by_key(|(_, gpu)| {
@@ -123,9 +184,13 @@ impl Gpus {
             gpu.holders.push(holder);
             (gpu.busy_ms, gpu.loads) = (now_ms, (0, 0));
         }
+
+        let unknown = names.iter().filter(|name| self.offered.iter().all(|gpu| gpu.name != **name));
+        self.awaited.extend(unknown.map(|name| (name.clone(), holder)));
     }
 
     pub(super) fn give_back(&mut self, names: &[String], holder: Holder) {
+        self.awaited.retain(|(_, known)| *known != holder);
         for gpu in self.offered.iter_mut().filter(|gpu| names.contains(&gpu.name)) {
             if let Some(place) = gpu.holders.iter().position(|known| *known == holder) {
                 gpu.holders.remove(place);
@@ -139,13 +204,24 @@ impl Gpus {
             return Vec::new();
         }
         let from_zero = numbers(names.len()).join(",");
-        let list = if is_renumbered { from_zero.clone() } else { names.join(",") };
+        let list = if is_renumbered { from_zero.clone() } else { self.driver_names(names).join(",") };
         if self.is_amd {
-            // Number CUDA's variable from 0: HIP reads it too, as indices into the GPUs that AMD's variable selects.
-            return vec![(AMD_GPUS, list), (VISIBLE_GPUS, from_zero)];
+            // HIP reads the other two variables as indices into the GPUs that AMD's variable selects.
+            return vec![(AMD_GPUS, list), (HIP_GPUS, from_zero.clone()), (VISIBLE_GPUS, from_zero)];
         }
         let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
         vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
+    }
+
+    /// The driver's names for these GPUs. They differ from the worker's names once a card is gone.
+    fn driver_names(&self, names: &[String]) -> Vec<String> {
+        let renumbered = |name: &str| Some(self.cards.get(name.parse::<usize>().ok()?)?.index.to_string());
+        names.iter().map(|name| renumbered(name).unwrap_or_else(|| name.clone())).collect()
+    }
+
+    /// The Unix groups that a process needs to open the offered GPUs.
+    pub fn groups(&self) -> BTreeSet<u32> {
+        self.offered.iter().flat_map(|gpu| &gpu.card).flat_map(|card| card.groups.iter().copied()).collect()
     }
 
     /// Whether the device of every GPU is known, so that a device filter cannot block a task's own GPU.
@@ -164,26 +240,8 @@ impl Gpus {
         if !self.is_amd || names.is_empty() {
             return Vec::new();
         }
-        let own =
-            self.named(names).filter_map(Gpu::device).map(|(_, number)| format!("/dev/dri/renderD{number}"));
-        own.chain(["/dev/kfd".to_owned()]).collect()
-    }
-
-    pub(super) fn offered_cards(&self) -> Vec<(String, Card)> {
-        self.offered.iter().filter_map(|gpu| Some((gpu.name.clone(), gpu.card.clone()?))).collect()
-    }
-
-    pub(super) fn note(&mut self, name: &str, reading: Reading, now_ms: u64) {
-        let Some(gpu) = self.offered.iter_mut().find(|gpu| gpu.name == name) else { return };
-        gpu.read_ms = gpu.read_ms.max(now_ms);
-        // Treat an unknown load as busy.
-        if reading.load_percent != Some(0) {
-            gpu.busy_ms = gpu.read_ms;
-        }
-        if let Some(load) = reading.load_percent {
-            gpu.loads = (gpu.loads.0 + u64::from(load), gpu.loads.1 + 1);
-        }
-        gpu.reading = reading;
+        let numbers = self.named(names).filter_map(Gpu::device).map(|(_, number)| number);
+        amd::device_files(Path::new("/"), numbers).iter().map(|file| file.display().to_string()).collect()
     }
 
     pub fn use_of(&self, holder: Holder) -> Vec<GpuUse> {
@@ -226,16 +284,6 @@ fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
 
-fn is_number(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Parses the list as CUDA does, stopping at the first invalid name. So `-1` and `NoDevFiles` hide all GPUs.
-fn visible(named: &str) -> Vec<String> {
-    let is_gpu = |name: &&str| is_number(name) || ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind));
-    named.split(',').map(str::trim).take_while(is_gpu).map(str::to_owned).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,19 +292,44 @@ mod tests {
     const HOLDER: Holder = (NodeKey(1), TaskKey(7));
 
     /// The device files are numbered in the reverse order of the GPUs.
+    fn look_at(cards: &[u32]) -> GpuLook {
+        let card = |(index, number): (u32, &u32)| {
+            let uuid = Some(format!("GPU-{number}abc"));
+            (Card { index, uuid, device: Some((195, 2 - number)), ..Card::default() }, Reading::default())
+        };
+        GpuLook { cards: (0..).zip(cards).map(card).collect(), ..GpuLook::default() }
+    }
+
     fn three(is_amd: bool, named: Option<&str>) -> Gpus {
-        let card =
-            |index| Card { index, uuid: Some(format!("GPU-{index}abc")), device: Some((195, 2 - index)) };
-        Gpus::new((0..3).map(card).collect(), is_amd, named, None)
+        let mut gpus = Gpus::new(GpuChoice { of_nvidia: named.map(str::to_owned), ..GpuChoice::default() });
+        gpus.update(GpuLook { is_amd, ..look_at(&[0, 1, 2]) }, 0);
+        gpus
     }
 
     #[test]
-    fn only_what_cuda_would_show_is_offered() {
-        assert_eq!(visible("0, 2"), ["0", "2"]);
-        assert_eq!(visible("MIG-a/1/0,GPU-8f"), ["MIG-a/1/0", "GPU-8f"]);
-        assert_eq!(visible("1,-1,0"), ["1"]);
-        for none in ["", "-1", "NoDevFiles", "none"] {
-            assert_eq!(visible(none), [""; 0], "{none}");
+    fn a_task_keeps_its_gpu_while_the_driver_and_cards_come_and_go() {
+        let mut gpus = Gpus::new(GpuChoice::default());
+        gpus.take(&["1".to_owned()], HOLDER, 0);
+        gpus.update(look_at(&[0, 1, 2]), 0);
+        assert_eq!(gpus.free(), ["0", "2"]);
+
+        gpus.update(crate::machine::reader::failed_look(&std::io::ErrorKind::TimedOut.into()), 0);
+        assert_eq!((gpus.usable(), gpus.choose(1), gpus.choose(0)), (0, None, Some(Vec::new())));
+
+        gpus.update(look_at(&[1, 2]), 0);
+        assert_eq!(gpus.free(), ["2"]);
+        assert_eq!(gpus.variables(&gpus.free(), false)[0].1, "1");
+        assert_eq!(gpus.troubles(|_| true), [("0".to_owned(), GpuTrouble::Lost)]);
+    }
+
+    #[test]
+    fn a_divided_gpu_is_reported_unless_its_parts_are_offered() {
+        for (named, is_reported) in [(None, true), (Some("MIG-a,MIG-b"), false)] {
+            let mut look = look_at(&[0, 1, 2]);
+            look.cards[0].0.is_partitioned = true;
+            let mut gpus = three(false, named);
+            gpus.update(look, 0);
+            assert_eq!(gpus.fault().is_some(), is_reported);
         }
     }
 
@@ -275,14 +348,17 @@ mod tests {
         };
         assert_eq!(values(false, false), ["CUDA_VISIBLE_DEVICES=2", "CUDA_DEVICE_ORDER=PCI_BUS_ID"]);
         assert_eq!(values(false, true)[0], "CUDA_VISIBLE_DEVICES=0");
-        assert_eq!(values(true, false), ["ROCR_VISIBLE_DEVICES=2", "CUDA_VISIBLE_DEVICES=0"]);
+        assert_eq!(
+            values(true, false),
+            ["ROCR_VISIBLE_DEVICES=2", "HIP_VISIBLE_DEVICES=0", "CUDA_VISIBLE_DEVICES=0"]
+        );
     }
 
     #[test]
     fn a_lost_gpu_is_never_handed_out_and_an_occupied_one_last() {
         let mut gpus = three(false, None);
-        gpus.note("0", Reading { is_lost: true, ..Reading::default() }, 0);
-        gpus.note("1", Reading { has_foreign_process: true, ..Reading::default() }, 0);
+        gpus.offered[0].note(Reading { is_lost: true, ..Reading::default() }, 0);
+        gpus.offered[1].note(Reading { has_foreign_process: true, ..Reading::default() }, 0);
         for expected in ["2", "1"] {
             let chosen = gpus.choose(1).unwrap();
             assert_eq!(chosen, [expected]);
@@ -298,7 +374,7 @@ mod tests {
         for (minute, load, is_idle) in
             [(59, 0, false), (60, 0, true), (61, 100, false), (120, 0, false), (121, 0, true)]
         {
-            gpus.note("0", Reading { load_percent: Some(load), ..Reading::default() }, minute * 60_000);
+            gpus.offered[0].note(Reading { load_percent: Some(load), ..Reading::default() }, minute * 60_000);
             let expected = Vec::from_iter(is_idle.then(|| ("0".to_owned(), GpuTrouble::Idle(HOLDER.1))));
             assert_eq!(gpus.troubles(|_| true), expected, "{minute}");
         }

@@ -8,6 +8,7 @@ use lote_shared::model::{FailureInfo, Person};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
+use std::process::Output;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -68,16 +69,21 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
     let by_name = user(&person.name).await?;
     let groups = match &by_id {
         // The first group is the user's primary group.
-        Some(known) => said(Command::new("id").args(["-G", "--", &known.name])).await?.unwrap_or_default(),
+        Some(known) => text_of("id", &output_of("id", &["-G", "--", &known.name]).await?)?,
         None => String::new(),
     };
     let groups: Vec<u32> = groups.split_whitespace().filter_map(|group| group.parse().ok()).collect();
     Ok(meant(person, by_id.as_ref(), by_name.as_ref(), &groups))
 }
 
+/// The name of the user with this id, from any directory service.
+pub(super) async fn name_of(id: u32) -> io::Result<Option<String>> {
+    Ok(user(&id.to_string()).await?.map(|user| user.name))
+}
+
 /// Looks up a user by name or id.
 async fn user(key: &str) -> io::Result<Option<LocalUser>> {
-    let line = said(Command::new("getent").args(["passwd", "--", key])).await?;
+    let line = entry_of(&output_of("getent", &["passwd", "--", key]).await?)?;
     Ok(line.and_then(|line| {
         let mut fields = line.trim_end().split(':');
         let name = fields.next()?.to_owned();
@@ -85,10 +91,24 @@ async fn user(key: &str) -> io::Result<Option<LocalUser>> {
     }))
 }
 
-/// Returns a command's output; `None` if it fails, as it does for an unknown user.
-async fn said(command: &mut Command) -> io::Result<Option<String>> {
-    let done = command.kill_on_drop(true).output().await?;
-    Ok(done.status.success().then(|| String::from_utf8_lossy(&done.stdout).into_owned()))
+async fn output_of(program: &str, arguments: &[&str]) -> io::Result<Output> {
+    Command::new(program).args(arguments).kill_on_drop(true).output().await
+}
+
+/// Reads the answer of `getent`; `None` if the entry does not exist. Any other failure is an error, since the entry may exist.
+pub(crate) fn entry_of(answer: &Output) -> io::Result<Option<String>> {
+    const NOT_FOUND: i32 = 2;
+    if answer.status.code() == Some(NOT_FOUND) {
+        return Ok(None);
+    }
+    text_of("getent", answer).map(Some)
+}
+
+fn text_of(program: &str, answer: &Output) -> io::Result<String> {
+    if !answer.status.success() {
+        return Err(io::Error::other(format!("`{program}` ended with {}", answer.status)));
+    }
+    Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
 }
 
 /// Decides a person's local identity. `by_id` and `by_name` are the local users with the person's id and name; `groups` belong to `by_id`.

@@ -10,10 +10,13 @@
 //! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
 pub mod here;
+pub(crate) mod ids;
+pub mod namespace;
 pub mod people;
 pub mod rights;
 
-use lote_keeper::users::{Credentials, POOL_IDS_FIRST, POOL_IDS_MASK, is_pool_id};
+use ids::{is_pool_id, number};
+use lote_keeper::users::Credentials;
 use lote_shared::model::{AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity};
 use lote_shared::protocol::host::NodeGrant;
 use serde::Deserialize;
@@ -61,7 +64,8 @@ impl TaskUsers {
                 "task users `{}`: only a worker that runs as root can run tasks as other users",
                 wanted.name()
             )),
-            _ => rights::obstacle(data_dir, POOL_IDS_FIRST).map_or(Ok(wanted.unwrap_or(TaskUsers::Own)), Err),
+            _ => rights::obstacle(data_dir, ids::open(data_dir)?)
+                .map_or(Ok(wanted.unwrap_or(TaskUsers::Own)), Err),
         }
     }
 
@@ -110,6 +114,12 @@ impl TaskUsers {
             return refused(format!("pool `{}` has no user account `{name}`", node.pool_id));
         }
         if let UserIdentity::Person(person) = identity {
+            if ids::is_claimed(person.user) {
+                return refused(format!(
+                    "the task is to run as {} with user id {}, which this worker has given to other tasks; the person needs another id",
+                    person.name, person.user
+                ));
+            }
             let is_allowed = if person.is_root() { serves_root } else { self == TaskUsers::People };
             return match is_allowed {
                 true => Ok(Some(User::person(person, group_of(node)))),
@@ -130,6 +140,9 @@ impl TaskUsers {
         let (name, user, group) = match identity {
             UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. } if self == TaskUsers::Machine => {
                 ("root", 0, 0)
+            }
+            UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } if ids::are_scarce() => {
+                return refused("the worker's container has too few user ids for a user of each task; use the scope `pool`".to_owned());
             }
             UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } => {
                 let task = task.map_or_else(|| "start".to_owned(), |task| task.to_string());
@@ -216,20 +229,10 @@ fn pool_of(node: &NodeGrant) -> String {
     format!("{}/{}", node.account.0, node.pool_id.to_lowercase())
 }
 
-/// Hashes these words to an id. Two identities of a host collide only by random chance.
-fn number(words: &[&str]) -> u32 {
-    let mut hasher = blake3::Hasher::new();
-    for word in words {
-        hasher.update(&(word.len() as u64).to_le_bytes());
-        hasher.update(word.as_bytes());
-    }
-    let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
-    POOL_IDS_FIRST + (u32::from_le_bytes([a, b, c, d]) & POOL_IDS_MASK)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lote_keeper::users::POOL_IDS_FIRST;
     use lote_shared::model::{AccountId, NodeKey, UserAccount};
 
     fn node(pool: &str, node_id: &str) -> NodeGrant {

@@ -236,10 +236,9 @@ fn groups(stream: &UnixStream) -> io::Result<Vec<u32>> {
 
 /// Returns the user's name from any directory service, or the numeric id if the user is unknown.
 async fn name(user: u32) -> String {
-    let id = user.to_string();
-    let asked =
-        tokio::process::Command::new("getent").args(["passwd", &id]).kill_on_drop(true).output().await;
-    let found = asked.ok().and_then(|answer| String::from_utf8(answer.stdout).ok());
-    let name = found.and_then(|line| line.split(':').next().map(str::to_owned));
-    name.filter(|name| !name.is_empty()).unwrap_or(id)
+    let name = super::here::name_of(user).await.unwrap_or_else(|error| {
+        tracing::warn!(user, %error, "could not look up the name of a user");
+        None
+    });
+    name.unwrap_or_else(|| user.to_string())
 }

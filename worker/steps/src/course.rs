@@ -1,5 +1,6 @@
 //! The state machine of a running step: decides the signals for its tasks, the messages of `srun`, and the result. Pure.
 
+use super::mpi::library::PmixLack;
 use super::wire::TaskEvent;
 use libc::{SIGINT, SIGKILL, SIGTERM};
 use lote_shared::spec::slurm::GRACE_MS;
@@ -19,6 +20,8 @@ pub struct EndingRules {
     pub patience_ms: Option<u64>,
     /// Whether the only task is another `srun`, which applies the rules and prints the messages.
     pub is_relay: bool,
+    /// Whether the step fails if one of its machines cannot serve PMIx. It becomes true when a rank uses PMIx.
+    pub needs_pmix: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +36,9 @@ pub enum SignalSender {
 #[derive(Debug)]
 pub enum Input {
     Task(u32, TaskEvent),
+    JoinedByPmix(u32),
+    /// This host cannot serve PMIx.
+    NoPmix(String, PmixLack),
     Signal(i32, SignalSender),
     /// The step cannot continue, for this reason.
     Fault(String),
@@ -69,6 +75,8 @@ pub struct StepCourse {
     verdict: Option<Exit>,
     /// The first rank that exited while the other MPI ranks still need it.
     deserter: Option<usize>,
+    /// The error about the first machine that cannot serve PMIx.
+    pmix_error: Option<String>,
     first_end_ms: Option<u64>,
     interrupted_ms: Option<u64>,
     is_ending: bool,
@@ -100,6 +108,12 @@ impl StepCourse {
     pub fn on(&mut self, now_ms: u64, input: Input) -> Vec<Effect> {
         match input {
             Input::Task(rank, event) => self.on_task(now_ms, rank as usize, event),
+            Input::JoinedByPmix(rank) => {
+                self.rules.needs_pmix = true;
+                self.check_pmix(now_ms);
+                self.on_task(now_ms, rank as usize, TaskEvent::Joined);
+            }
+            Input::NoPmix(host, lack) => self.on_pmix_lack(now_ms, &host, &lack),
             Input::Signal(signal, sender) => self.on_signal(now_ms, signal, sender),
             Input::Fault(why) => self.abort(now_ms, Exit::of_code(1), &why),
             Input::Tick => {}
@@ -108,6 +122,25 @@ impl StepCourse {
             self.on_time(now_ms);
         }
         std::mem::take(&mut self.effects)
+    }
+
+    fn on_pmix_lack(&mut self, now_ms: u64, host: &str, lack: &PmixLack) {
+        let error = format!("Open MPI cannot start on {host}, because {lack}");
+        // Most steps use no MPI, so a machine without the library is no reason for a warning.
+        if !self.rules.needs_pmix && *lack != PmixLack::Missing {
+            self.say(format!("warning: {error}"));
+        }
+        self.pmix_error.get_or_insert(error);
+        self.check_pmix(now_ms);
+    }
+
+    /// Without PMIx each rank of Open MPI would run alone, as rank 0 of 1.
+    fn check_pmix(&mut self, now_ms: u64) {
+        if self.rules.needs_pmix
+            && let Some(error) = self.pmix_error.take()
+        {
+            self.abort(now_ms, Exit::of_code(1), &error);
+        }
     }
 
     fn on_time(&mut self, now_ms: u64) {
@@ -274,6 +307,21 @@ mod tests {
             let mut effects =
                 events.iter().flat_map(|(rank, event)| course.on(0, Input::Task(*rank, event.clone())));
             assert_eq!(effects.any(|effect| effect == Effect::Signal(SIGTERM)), ends, "{events:?}");
+        }
+    }
+
+    #[test]
+    fn a_machine_without_pmix_fails_only_a_step_that_needs_it() {
+        let lack = || Input::NoPmix("n2".to_owned(), PmixLack::Missing);
+        for (needs_pmix, inputs, code) in [
+            (true, vec![lack()], 1),
+            (false, vec![lack(), Input::Task(0, Joined)], 0),
+            (false, vec![lack(), Input::JoinedByPmix(0)], 1),
+            (false, vec![Input::JoinedByPmix(0), lack()], 1),
+        ] {
+            let mut course = course(EndingRules { needs_pmix, ..EndingRules::default() });
+            let effects: Vec<Effect> = inputs.into_iter().flat_map(|input| course.on(0, input)).collect();
+            assert_eq!((course.result().exit.shell_code(), effects.is_empty()), (code, code == 0));
         }
     }
 

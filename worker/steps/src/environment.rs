@@ -2,6 +2,7 @@
 
 use super::wire::PartSpec;
 use lote_keeper::MARKER;
+use lote_shared::model::PortRange;
 use lote_shared::spec::process::Limit;
 use lote_shared::spec::slurm::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
 use rustix::fs::Mode;
@@ -13,10 +14,13 @@ use std::path::{Path, PathBuf};
 
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
+const HIP: &str = "HIP_VISIBLE_DEVICES";
 const GPUS: &str = "LOTE_GPUS";
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
-const OF_MACHINE: [&str; 10] = [
+const OF_MACHINE: [&str; 12] = [
+    HIP,
+    PortRange::VARIABLE,
     CUDA,
     ROCR,
     GPUS,
@@ -86,7 +90,12 @@ pub fn exported(exports: &[String]) -> Variables {
 pub fn enter(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {
-        let maximum = getrlimit(limit.resource()).maximum;
+        let Rlimit { current, maximum } = getrlimit(limit.resource());
+        // The launcher may be in a login shell, whose few MiB of locked memory are too little for InfiniBand.
+        if *limit == Limit::Memlock && wanted.unwrap_or(u64::MAX) < current.unwrap_or(u64::MAX) {
+            continue;
+        }
+        // This cannot fail: the soft limit is at most the hard limit, which stays.
         let _ = setrlimit(
             limit.resource(),
             Rlimit { current: wanted.iter().copied().chain(maximum).min(), maximum },
@@ -109,8 +118,11 @@ pub fn enter(launch: &PartSpec) -> Variables {
             .filter_map(|core| core.parse().ok())
             .filter(|core| *core < CpuSet::MAX_CPU)
             .for_each(|core| set.set(core));
-        // Ignore a failure to set the affinity: the tasks then keep all of the job's cores.
-        let _ = sched_setaffinity(None, &set);
+        if let Err(error) = sched_setaffinity(None, &set) {
+            eprintln!(
+                "srun: warning: the step uses all of the job's cores, because it cannot be bound to {cores}: {error}"
+            );
+        }
         all.insert(CORES.into(), cores.into());
     }
     all
@@ -128,9 +140,9 @@ pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
     };
     let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
     if variable(ROCR).is_some() {
-        // Number CUDA's devices from 0, because HIP applies CUDA's variable after AMD's variable has filtered the GPUs.
+        // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they count from 0.
         let from_zero: Vec<String> = (0..indexes.len()).map(|index| index.to_string()).collect();
-        all.extend([(ROCR, pick(ROCR, indexes)), (CUDA, from_zero.join(","))]);
+        all.extend([(ROCR, pick(ROCR, indexes)), (HIP, from_zero.join(",")), (CUDA, from_zero.join(","))]);
     } else {
         all.push((CUDA, pick(if variable(CUDA).is_some() { CUDA } else { GPUS }, indexes)));
     }

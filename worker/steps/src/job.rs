@@ -28,14 +28,14 @@ pub struct EnclosingJob {
 
 impl EnclosingJob {
     /// Finds the enclosing job. Any Lote task counts, because scripts that were not submitted with `sbatch` also call `srun`.
-    pub fn find(user: String) -> Option<EnclosingJob> {
-        let directory = PathBuf::from(variable(DIRECTORY)?);
-        let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"))?;
+    pub fn find(user: String) -> anyhow::Result<Option<EnclosingJob>> {
+        let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"));
+        let Some((directory, id)) = variable(DIRECTORY).map(PathBuf::from).zip(id) else { return Ok(None) };
 
         let of_machine = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
         let cores =
             variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
-        let members = hosts::members();
+        let members = hosts::members()?;
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
         let first_cores =
             members.first().map(|first| first.node.cores).filter(|cores| *cores > 0).unwrap_or(cores);
@@ -45,11 +45,11 @@ impl EnclosingJob {
         });
 
         let addresses = variable("AZ_BATCH_NODE_LIST").unwrap_or_else(|| "127.0.0.1".to_owned());
-        Some(EnclosingJob {
+        Ok(Some(EnclosingJob {
             array: variable("SLURM_ARRAY_JOB_ID").zip(variable("SLURM_ARRAY_TASK_ID")),
             name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
             user,
-            address: addresses.split(';').next()?.to_owned(),
+            address: addresses.split(';').next().unwrap_or_default().to_owned(),
             nodes: [JobNode { host: hosts::own_name(), cores: first_cores, gpus: own_resources().1 }]
                 .into_iter()
                 .chain(others)
@@ -57,7 +57,7 @@ impl EnclosingJob {
             agents: members.iter().map(|member| member.agent).collect(),
             directory,
             id,
-        })
+        }))
     }
 
     pub fn has_id(&self, id: &str) -> bool {

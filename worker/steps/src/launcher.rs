@@ -123,12 +123,15 @@ fn route(event: Event, parts: &[RunningPart], exchange: Option<&mut MpiExchange>
             let elsewhere_ms = (end.user_ms + end.kernel_ms, end.kernel_ms);
             Some(Input::Task(rank, TaskEvent::Ended(StepEnd { elsewhere_ms, ..end })))
         }
+        // Ranks that use PMI join through the exchange.
+        Event::Part(_, FromPart::Task(rank, TaskEvent::Joined)) => Some(Input::JoinedByPmix(rank)),
         Event::Part(_, FromPart::Task(rank, event)) => Some(Input::Task(rank, event)),
         Event::Part(from, message) => {
             let mut input = None;
             for reply in exchange?.on(from, message) {
                 match reply {
                     MpiReply::ToPart(part, message) => parts[part].outbox.send(message),
+                    MpiReply::NoPmix(host, lack) => input = Some(Input::NoPmix(host, lack)),
                     MpiReply::Task(rank, event) => input = Some(Input::Task(rank, event)),
                 }
             }

@@ -110,7 +110,7 @@ fn connect(plan: &StepPlan<'_>, part: u32) -> anyhow::Result<ConnectedPart> {
     let socket = if node == 0 {
         let (ours, theirs) = UnixStream::pair()?;
         // The launcher reports a part that fails.
-        std::thread::Builder::new().spawn(move || part::serve(theirs.into(), None))?;
+        std::thread::Builder::new().spawn(move || part::serve(theirs.into()))?;
         ours.into()
     } else {
         hosts::connect(plan.job.agents[node], &launch).with_context(|| format!("reaching {host}"))?

@@ -1,19 +1,22 @@
 //! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
 
 use super::environment::{self, Variables};
-use super::mpi::{MpiWorld, pmi, pmix};
+use super::mpi::library::{self, PmixLack, SEARCH_PATH};
+use super::mpi::{MpiWorld, pmi, pmix, report_lack};
 use super::streams::{self, Framing, ToLauncher};
 use super::sys::{self, Signals};
 use super::wire::{self, FromPart, Outbox, PartSpec, RankSpec, StreamRoute, TaskEvent, ToPart};
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use lote_keeper::terminals::{PseudoTerminal, resize};
+use lote_keeper::wire::{read_frame, write_frame};
 use lote_shared::spec::slurm::steps::OverMemory;
 use lote_shared::spec::slurm::{GRACE_MS, steps};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -25,6 +28,8 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+/// The subcommand that calls [`main_restarted`].
+pub(crate) const RESTARTED: &str = "restarted-part";
 /// Maximum number of file descriptors that this process holds for one task.
 const FILES_PER_TASK: u64 = 8;
 const KILLED: u8 = 128 + 9;
@@ -35,18 +40,60 @@ const MARK_WITHIN: Duration = Duration::from_millis(300);
 pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
     // The signal that ends a job must not end this process, which carries the last output of the tasks.
     Signals::hold();
-    serve(io::stdin().as_fd().try_clone_to_owned()?, hash)
-}
-
-/// Runs the tasks that the launcher requests. Returns when the launcher has closed the connection and the tasks have ended.
-pub fn serve(socket: OwnedFd, hash: Option<&str>) -> anyhow::Result<()> {
-    let (launcher, mut messages) = wire::split(socket)?;
-    let Some(ToPart::Launch(launch)) = messages.next() else { bail!("srun has sent no step") };
+    let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let launch = read_launch(&mut socket)?;
     if let Some(hash) = hash {
         ensure!(launch.hash()? == hash, "the step was changed on its way");
     }
 
-    let mut starter = Starter::new(&launch, &launcher);
+    let search_path =
+        launch.environment.iter().find(|(name, _)| name == SEARCH_PATH).map(|(_, value)| value.clone());
+    if launch.world.is_some() && search_path != std::env::var_os(SEARCH_PATH) {
+        return restart(launch, &search_path.unwrap_or_default());
+    }
+    run(&launch, socket.into())
+}
+
+/// Replaces this process by one with the step's library path, where a module's `libpmix` finds the libraries that it needs. The loader
+/// reads that path only at a program's start. The step is handed over in place of standard output, which a part does not use.
+fn restart(launch: Box<PartSpec>, search_path: &OsStr) -> anyhow::Result<()> {
+    let mut saved = File::from(memfd_create("step", MemfdFlags::CLOEXEC)?);
+    write_frame(&mut saved, &[ToPart::Launch(launch)])?;
+    saved.rewind()?;
+
+    let error = Command::new("/proc/self/exe")
+        .args(["slurm", RESTARTED])
+        .env(SEARCH_PATH, search_path)
+        .stdout(saved)
+        .exec();
+    Err(error).with_context(|| format!("starting with the step's {SEARCH_PATH}"))
+}
+
+pub(crate) fn main_restarted() -> anyhow::Result<()> {
+    Signals::hold();
+    let launch = read_launch(&mut streams::own(false)?)?;
+    run(&launch, io::stdin().as_fd().try_clone_to_owned()?)
+}
+
+/// Serves a launcher in the same process.
+pub fn serve(socket: OwnedFd) -> anyhow::Result<()> {
+    let mut socket = File::from(socket);
+    let launch = read_launch(&mut socket)?;
+    run(&launch, socket.into())
+}
+
+/// Reads the first message, and no byte beyond it.
+fn read_launch(from: &mut File) -> anyhow::Result<Box<PartSpec>> {
+    match read_frame(from)?.and_then(|mut messages| messages.pop()) {
+        Some(ToPart::Launch(launch)) => Ok(launch),
+        _ => bail!("srun has sent no step"),
+    }
+}
+
+/// Runs the step's tasks. Returns when the launcher has closed the connection and the tasks have ended.
+fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
+    let (launcher, messages) = wire::split(socket)?;
+    let mut starter = Starter::new(launch, &launcher);
     for task in &launch.tasks {
         if let Err(error) = starter.start(task) {
             // As in Slurm, the exit code is the errno value.
@@ -154,22 +201,23 @@ impl<'a> Starter<'a> {
             emptied: BTreeSet::new(),
             tasks: Tasks::default(),
         };
-        if let Some(Err(error)) = launch.world.as_ref().map(|world| starter.start_pmix(world)) {
-            let line = format!(
-                "srun: warning: Open MPI cannot start on {}, because libpmix fails: {error:#}\n",
-                crate::hosts::own_name()
-            );
-            launcher.send(FromPart::Output { is_error: true, bytes: line.into_bytes() });
+        if let Some(Err(lack)) = launch.world.as_ref().map(|world| starter.start_pmix(world)) {
+            launcher.send(report_lack(&lack));
         }
         starter
     }
 
-    fn start_pmix(&mut self, world: &MpiWorld) -> anyhow::Result<()> {
+    fn start_pmix(&mut self, world: &MpiWorld) -> Result<(), PmixLack> {
         let variable = |name: &str| self.variables.get(OsStr::new(name)).map(PathBuf::from);
         let folder =
             variable(super::job::DIRECTORY).unwrap_or_default().join(steps::FOLDER).join(&world.name);
-        self.pmix =
-            pmix::Server::start(world, self.tasks.pmix_folder.insert(folder), self.launcher, variable)?;
+        let programs: Vec<PathBuf> =
+            self.launch.tasks.iter().filter_map(|task| task.program.clone()).collect();
+        let library = library::find(variable, &programs)?;
+
+        let server =
+            pmix::Server::start(library, world, self.tasks.pmix_folder.insert(folder), self.launcher);
+        self.pmix = Some(server.map_err(|error| PmixLack::Broken(format!("{error:#}")))?);
         Ok(())
     }
 

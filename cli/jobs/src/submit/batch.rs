@@ -30,8 +30,8 @@ pub struct SlurmSettings {
     pub command: Vec<String>,
     /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the output.
     pub output: Option<OutputTo>,
-    /// The resource limits that the job takes from this process.
-    pub limits: Vec<Limit>,
+    /// The job's soft resource limits; `None` is as high as the machine allows.
+    pub limits: Vec<(Limit, Option<u64>)>,
     pub warning: Option<WarnBefore>,
     pub start: StartConditions,
     pub hosts: Option<HostChoice>,
@@ -102,8 +102,7 @@ impl SlurmSettings {
     }
 
     pub(super) fn complete(&self, submission: &mut Submission) {
-        let own = |limit: &Limit| (*limit, rustix::process::getrlimit(limit.resource()).current);
-        submission.process.limits = self.limits.iter().map(own).collect();
+        submission.process.limits.clone_from(&self.limits);
         submission.process.output.clone_from(&self.output);
         submission.process.slurm = Some(Box::new(self.order.clone()));
 

@@ -30,6 +30,7 @@ fn run(call: Call) -> Result<ExitCode, End> {
     let request = request::read(call.clone(), variable).map_err(failed)?;
     let wanted = call.get("jobid").map(str::to_owned).or_else(|| variable("SLURM_JOB_ID"));
     let own = EnclosingJob::find(crate::user::own().1)
+        .map_err(failed)?
         .filter(|job| wanted.as_ref().is_none_or(|id| job.has_id(id)));
 
     let code = match (own, variable(FIRST_AGENT), wanted) {

@@ -89,6 +89,7 @@ pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result
             limit_ms: in_ms(limit.transpose()?),
             patience_ms: in_ms(number(&call, "wait")?),
             is_relay: false,
+            needs_pmix: call.get("mpi").is_some_and(|kind| kind.starts_with("pmix")),
         },
         folder: call.get("chdir").map(str::to_owned),
         exports: export::parse(call.get("export").unwrap_or("ALL")),

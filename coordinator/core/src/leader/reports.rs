@@ -47,6 +47,13 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             let actions = vec![Action::HostCondition { host, condition }];
             return MessageHandling::Propose { account: keys::CLUSTER, actions };
         }
+        HostMessage::Survey(survey) => {
+            let is_news = cluster.host_survey(host) != Some(&survey);
+            if !is_news || !survey.is_bounded() || cluster.version() < ClusterVersion::V12 {
+                return MessageHandling::Nothing;
+            }
+            return for_cluster(Some(Action::HostSurvey { host, survey }));
+        }
         HostMessage::Load(load) => {
             let is_news = cluster.machine_load(host).is_none_or(|known| load.differs(&known));
             if !is_news || cluster.version() < ClusterVersion::V10 {

@@ -8,7 +8,7 @@ use lote_types::protocol::host::Part;
 use lote_types::spec::slurm::GATHER;
 use lote_types::spec::{MultiInstance, TaskSpec};
 
-/// First port and size of the port range for a multi-node task's primary node. Nodes of one host get different ports.
+/// First port and size of the port range for the primary node of Azure's multi-instance tasks. Nodes of one host get different ports.
 const PORTS: (u32, u32) = (6_000, 1_000);
 
 /// The data that one node needs to run its subtask, or the main command, of a multi-node task.
@@ -20,6 +20,8 @@ pub struct GangMember {
     /// Addresses of all nodes, the primary first.
     addresses: Vec<String>,
     port: u32,
+    /// The port at which the machines meet if Lote coordinates the task; `None` if the primary's worker has no range for steps.
+    meeting_port: Option<u16>,
     vm_size: String,
     /// The task's cores on each machine, in a pool with one node per machine.
     cores: Option<u32>,
@@ -38,14 +40,16 @@ impl GangMember {
         let primary = cluster.node(task.last_node?)?;
         let pool = &cluster.pool(primary.pool)?.spec;
         // In a pool with one node per machine, derive the port from the task: several tasks may have the same primary node.
-        let offset =
-            if pool.follows_machines { task.key.0 } else { primary.key.0.into() } % u64::from(PORTS.1);
+        let port_number = if pool.follows_machines { task.key.0 } else { primary.key.0.into() };
         let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);
         Some(GangMember {
             task: task.key,
             number,
             addresses: hosts.map(|host| host.address.clone()).collect(),
-            port: PORTS.0 + offset as u32,
+            port: PORTS.0 + (port_number % u64::from(PORTS.1)) as u32,
+            meeting_port: cluster
+                .host_survey(primary.host)
+                .map(|survey| survey.step_ports.meeting_port(port_number)),
             vm_size: pool.vm_size.clone(),
             cores: pool.follows_machines.then_some(cores),
             parts: cluster
@@ -61,7 +65,11 @@ impl GangMember {
         self.divide(spec);
         let Some(settings) = spec.multi_instance.take() else { return Part::Whole };
         let cores = self.cores.unwrap_or_else(|| catalogue.size(&self.vm_size).cores);
-        let told = self.told(cores);
+        let port = match self.meeting_port {
+            Some(port) if settings.coordination_command == GATHER => port.into(),
+            _ => self.port,
+        };
+        let told = self.told(cores, port);
         spec.environment.retain(|setting| told.iter().all(|(name, _)| *name != setting.name));
         let told = told.into_iter().map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value });
         spec.environment.extend(told);
@@ -96,7 +104,7 @@ impl GangMember {
     }
 
     /// Returns the environment variables that tell a multi-node task about its nodes (§13.3).
-    fn told(&self, cores: u32) -> [(&'static str, String); 6] {
+    fn told(&self, cores: u32, port: u32) -> [(&'static str, String); 6] {
         let primary = self.addresses.first().map(String::as_str).unwrap_or_default();
         let cores = self.parts.iter().map(|part| part.resources.cores).chain(std::iter::repeat(cores));
         let with_cores =
@@ -104,7 +112,7 @@ impl GangMember {
         [
             ("AZ_BATCH_NODE_LIST", self.addresses.join(";")),
             ("AZ_BATCH_HOST_LIST", self.addresses.join(",")),
-            ("AZ_BATCH_MASTER_NODE", format!("{primary}:{}", self.port)),
+            ("AZ_BATCH_MASTER_NODE", format!("{primary}:{port}")),
             ("AZ_BATCH_IS_CURRENT_NODE_MASTER", (self.number.unwrap_or(0) == 0).to_string()),
             // The node expands `$AZ_BATCH_NODE_ROOT_DIR`.
             ("AZ_BATCH_TASK_SHARED_DIR", format!("$AZ_BATCH_NODE_ROOT_DIR/{}", self.directory)),

@@ -291,6 +291,7 @@ impl Cluster {
             Action::RetentionSet { keep_ms } => self.set_retention(step, *keep_ms),
             Action::HostMaintain { peer, begins } => self.maintain_on_request(step, peer, *begins),
             Action::PersonChange { name, change } => self.change_person(step, name, *change),
+            Action::HostSurvey { host, survey } => self.note_host_survey(step, *host, survey),
             Action::HostCondition { host, condition } => self.note_host_condition(step, *host, condition),
             Action::HostLoad { host, load } => self.load_host(step, *host, *load),
             Action::HostTrust { peer, is_trusted } => self.trust_host(step, peer, *is_trusted),

@@ -27,8 +27,8 @@ use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
     AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HookReport, HostCapacity,
-    HostCondition, HostKey, IdleReport, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError, Span,
-    StartTaskInfo, TaskId, Timestamp,
+    HostCondition, HostKey, HostSurvey, IdleReport, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError,
+    Span, StartTaskInfo, TaskId, Timestamp,
 };
 use lote_types::model::{
     ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId, ScheduleKey,
@@ -627,6 +627,11 @@ pub enum Action {
     IdleReport {
         node: NodeKey,
         report: IdleReport,
+    },
+    /// Records what a worker has found out about its machine.
+    HostSurvey {
+        host: HostKey,
+        survey: HostSurvey,
     },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]

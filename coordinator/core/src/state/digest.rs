@@ -86,6 +86,9 @@ impl Cluster {
             if let Some(drain) = &host.drain {
                 sink.add(drain);
             }
+            if let Some(survey) = &host.survey {
+                sink.add(survey);
+            }
             if let Some(condition) = &host.condition {
                 sink.add(condition);
             }

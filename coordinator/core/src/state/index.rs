@@ -36,8 +36,8 @@ use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::{
-    ApplicationId, DeallocationOption, HostCondition, HostKey, JobId, JobKey, JobState, MachineLoad, NodeKey,
-    NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
+    ApplicationId, DeallocationOption, HostCondition, HostKey, HostSurvey, JobId, JobKey, JobState,
+    MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -132,11 +132,12 @@ pub(super) struct Host {
     pub load: Option<MachineLoad>,
     pub drain: Option<PlannedDrain>,
     pub condition: Option<HostCondition>,
+    pub survey: Option<HostSurvey>,
 }
 
 impl Host {
     pub fn new(record: HostRecord) -> Host {
-        Host { record, nodes: BTreeSet::new(), load: None, drain: None, condition: None }
+        Host { record, nodes: BTreeSet::new(), load: None, drain: None, condition: None, survey: None }
     }
 }
 

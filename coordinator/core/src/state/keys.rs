@@ -112,6 +112,8 @@ pub enum Table {
     Person = 67,
     /// How a worker enforces limits, and what is wrong with its GPUs.
     HostCondition = 68,
+    /// What a worker has found out about its machine.
+    HostSurvey = 95,
     /// The exit of a multi-node task that awaits confirmation, or the loss of one of its subtasks.
     GangEnd = 75,
     /// The failures of a host's health check and prolog that may still end by themselves.
@@ -135,7 +137,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 67] = [
+    pub const ALL: [Table; 68] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -202,6 +204,7 @@ impl Table {
         Table::Division,
         Table::Idle,
         Table::Eligible,
+        Table::HostSurvey,
         Table::Applied,
     ];
 
@@ -416,6 +419,10 @@ pub fn person(name: &str) -> RowKey {
 
 pub fn host_condition(host: HostKey) -> RowKey {
     key(CLUSTER, Table::HostCondition, &host.0.to_be_bytes())
+}
+
+pub fn host_survey(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::HostSurvey, &host.0.to_be_bytes())
 }
 
 pub fn lease() -> RowKey {

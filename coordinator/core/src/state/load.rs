@@ -217,6 +217,7 @@ impl Cluster {
                 self.hosts.insert(host.record.key, host);
             }
             Table::HostLoad => row.host(self)?.load = Some(row.decode()?),
+            Table::HostSurvey => row.host(self)?.survey = Some(row.decode()?),
             Table::HostCondition => row.host(self)?.condition = Some(row.decode()?),
             Table::PlannedDrain => self.load_planned_drain(HostKey(row.number()?), row.decode()?)?,
             Table::HookFaults => _ = self.hook_faults.insert(HostKey(row.number()?), row.decode()?),

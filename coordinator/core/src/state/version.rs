@@ -257,6 +257,7 @@ impl Action {
         match self {
             Action::HostHook { .. }
             | Action::RestoredJobs { .. }
+            | Action::HostSurvey { .. }
             | Action::AssignParts { .. }
             | Action::IdleReport { .. } => ClusterVersion::V12,
             Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,

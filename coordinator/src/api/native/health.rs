@@ -138,6 +138,8 @@ struct Facts {
     awaited: Vec<String>,
     /// Names of the workers that were drained because they failed, with the reasons.
     failed: Vec<(String, String)>,
+    /// The fatal faults that workers have found on their machines, each after its worker's name.
+    machine_faults: Vec<(String, String)>,
     /// Names of the workers that fail to start tasks which other workers can start, each with one such job and, for operators, the reason.
     unfit: BTreeMap<String, (u32, Option<String>)>,
     /// A sentence for each reason for which the cluster holds jobs.
@@ -275,6 +277,9 @@ fn judge(facts: &Facts) -> Vec<Problem> {
             format!("worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)");
         tell(Kind::UnfitWorker, false, text);
     }
+    for (name, message) in &facts.machine_faults {
+        tell(Kind::UnfitWorker, false, format!("worker {name}: {message}"));
+    }
     for (name, (job, reason)) in &facts.unfit {
         let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let text = format!(
@@ -366,6 +371,10 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 .map(|failure| format!(", for job {}", failure.job));
             Some((host.name.clone(), format!("{}{}", drain.reason, job.unwrap_or_default())))
         });
+        let machine_faults = members().flat_map(|host| {
+            let fatal = cluster.machine_faults(host.key).iter().filter(|fault| fault.is_fatal);
+            fatal.map(|fault| (host.name.clone(), fault.message.clone()))
+        });
         let unfit = cluster.proven_start_failures(now).filter_map(|(host, job, failure)| {
             let host = cluster
                 .host(host)
@@ -401,6 +410,7 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 .map(|host| host.name.clone())
                 .collect(),
             failed: drained.collect(),
+            machine_faults: machine_faults.collect(),
             unfit: unfit.collect(),
             held: held_jobs::sentences(cluster, sees),
             is_operator: viewer.is_operator,

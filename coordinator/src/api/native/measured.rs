@@ -203,6 +203,10 @@ pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
                  (a keeper from before 7732dae also lacks kernel limits and folder snapshots, and ends its tasks in an outage); {remedy}"
             ));
         }
+        if is_operator {
+            let warnings = cluster.machine_faults(host.key).iter().filter(|fault| !fault.is_fatal);
+            notes.extend(warnings.map(|fault| format!("worker {name}: {}", fault.message)));
+        }
         notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| {
             match trouble {
                 GpuTrouble::Lost => is_operator

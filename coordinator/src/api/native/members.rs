@@ -264,6 +264,7 @@ fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
             }),
             kernel_limits: condition.map(|condition| condition.has_kernel_limits),
             gpu_filter: condition.map(|condition| condition.has_gpu_filter),
+            faults: host.map(|host| cluster.machine_faults(host.key).to_vec()).unwrap_or_default(),
             no_snapshots: host.and_then(|host| host.capacity.mount_obstacle()).map(str::to_owned),
             load: host.and_then(|host| cluster.machine_load(host.key)).map(Load::from),
         };

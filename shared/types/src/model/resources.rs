@@ -170,6 +170,12 @@ impl HostCapacity {
             .for_each(|label| *label = machine.label());
     }
 
+    /// Changes the driver's name for the host's GPUs.
+    pub fn set_gpu_model(&mut self, model: Option<&str>) {
+        self.labels.retain(|(name, _)| name != GPU_MODEL_LABEL);
+        self.labels.extend(model.map(|model| (GPU_MODEL_LABEL.to_owned(), model.to_owned())));
+    }
+
     /// The type of the host's GPUs, if the operator or the driver names one.
     pub fn gpu_type(&self) -> Option<&str> {
         let value = |label: &str| self.labels.iter().find(|(name, value)| name == label && !value.is_empty());

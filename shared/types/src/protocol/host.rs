@@ -8,8 +8,8 @@ use super::members::Member;
 use super::session::Resume;
 use crate::model::{
     AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, EnvironmentSetting, Grant, HookReport,
-    HostCapacity, HostCondition, HostKey, IdleQuestion, IdleReport, MachineLoad, NodeError, NodeKey,
-    StartTaskInfo, TaskKey, Timestamp,
+    HostCapacity, HostCondition, HostKey, HostSurvey, IdleQuestion, IdleReport, MachineLoad, NodeError,
+    NodeKey, StartTaskInfo, TaskKey, Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -303,6 +303,8 @@ pub enum HostMessage {
     Hook(HookReport),
     /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it. Since protocol 12.
     Idle { node: NodeKey, report: IdleReport },
+    /// Sent at the same occasions as `Condition`. Since protocol 12.
+    Survey(HostSurvey),
 }
 
 impl HostMessage {

@@ -6,11 +6,11 @@ use crate::attempt::machine::{Input, ProcessEnd};
 use crate::attempt::versions::{SavedAttempt, task_for_keeper};
 use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process, sent_files, slurm_commands};
+use crate::users::ids::is_pool_id;
 use crate::users::rights::{acting_as, is_nosuid};
 use crate::users::{TaskUsers, group_of};
 use actix::{AsyncContext, Context};
 use lote_keeper::process::ProcessSpec;
-use lote_keeper::users::is_pool_id;
 use lote_keeper::wire::{Request, SpawnError};
 use lote_shared::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
@@ -113,7 +113,7 @@ impl AttemptActor {
 
     pub(super) fn supplementary_groups(&self) -> Vec<u32> {
         match &self.user {
-            Ok(Some(user)) if !self.is_in_container() => user.groups.clone(),
+            Ok(Some(user)) if !self.is_in_container() => [user.groups.clone(), self.gpu_groups()].concat(),
             _ => Vec::new(),
         }
     }

@@ -66,6 +66,15 @@ impl AttemptActor {
         self.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
     }
 
+    /// The Unix groups of the GPUs' device files, if the attempt may use a GPU. A task that runs as the worker has the worker's groups.
+    pub(super) fn gpu_groups(&self) -> Vec<u32> {
+        let may_use_gpus = !self.gpus().is_empty() || self.visible_gpus() != VisibleGpus::Nothing;
+        if !may_use_gpus || self.host.task_users == TaskUsers::Worker {
+            return Vec::new();
+        }
+        self.host.machine.gpus().groups().into_iter().collect()
+    }
+
     /// Whether the attempt is a task without cores of its own.
     fn shares_cores(&self) -> bool {
         self.seat.as_ref().is_some_and(|seat| seat.cores.is_empty()) && !self.is_in_container()
@@ -98,6 +107,7 @@ impl AttemptActor {
     }
 
     pub(super) fn container_limits(&self) -> ResourceLimits {
+        let groups = self.gpu_groups();
         let gpus = self.host.machine.gpus();
         let is_fenced = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
         let has_own_group =
@@ -109,6 +119,7 @@ impl AttemptActor {
                 names: self.gpus().to_vec(),
                 are_found: gpus.can_be_filtered(),
                 amd_files: gpus.amd_files(self.gpus()),
+                groups,
             }),
             job_group: has_own_group.then(|| self.job_group()),
         }

@@ -2,7 +2,7 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::environment::{Sources, environment};
-use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, Terminal, UserIdentity};
+use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
 use lote_shared::spec::TaskSpec;
 use lote_shared::spec::folder::SNAPSHOT_VARIABLE;
 use std::collections::BTreeMap;
@@ -61,6 +61,7 @@ impl AttemptActor {
         if !self.is_in_container() {
             all.insert("LOTE_HOST".to_owned(), self.host.name.clone());
             all.insert("LOTE_PROGRAM".to_owned(), self.host.program.clone());
+            all.insert(PortRange::VARIABLE.to_owned(), self.host.step_ports.to_string());
         }
         if let Some(terminal) = self.terminal() {
             let term = Some(terminal.term).filter(|term| !term.is_empty());

@@ -14,6 +14,8 @@ pub struct GpuAccess {
     pub are_found: bool,
     /// The device files, if the GPUs are AMD's.
     pub amd_files: Vec<String>,
+    /// The Unix groups that the image's user needs to open the GPUs.
+    pub groups: Vec<u32>,
 }
 
 impl GpuAccess {
@@ -53,7 +55,7 @@ mod tests {
         let access = GpuAccess {
             names: held.iter().map(|name| (*name).to_owned()).collect(),
             are_found: true,
-            amd_files: Vec::new(),
+            ..GpuAccess::default()
         };
         let mut options: Vec<String> = options.split_whitespace().map(str::to_owned).collect();
         Ok([access.replace(&mut options, is_podman)?, options].concat().join(" "))

@@ -1,35 +1,32 @@
 //! The agent on one host of a job. For each step, it starts a process (a part) that runs the step's tasks on this host and takes over the
 //! connection to `srun`.
 
-use super::handshake;
+use super::{handshake, own_name, ports};
 use crate::wire::PartSpec;
-use anyhow::Context;
+use anyhow::bail;
 use rustix::net::sockopt::set_socket_keepalive;
-use std::io::stdin;
+use std::fmt::Display;
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::process::Command;
 use std::time::Duration;
 
 /// The pause after a failure to accept a connection.
 const PAUSE: Duration = Duration::from_secs(1);
-const CONNECT_WITHIN: Duration = Duration::from_secs(30);
 
 /// Asks a host's agent to start a step process that accepts only this `Launch` message.
-pub fn connect(agent: impl ToSocketAddrs, launch: &PartSpec) -> anyhow::Result<OwnedFd> {
-    let address = agent.to_socket_addrs()?.next().context("the machine has no address")?;
-    let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)
-        .with_context(|| format!("connecting to {address}"))?;
+pub fn connect(agent: impl ToSocketAddrs + Display, launch: &PartSpec) -> anyhow::Result<OwnedFd> {
+    let stream = match ports::connect(&agent, ports::CONNECT_WITHIN) {
+        Ok(stream) => stream,
+        Err(error) => bail!("{} cannot reach {agent}: {error}; {}", own_name(), ports::remedy()?),
+    };
     set_socket_keepalive(&stream, true)?;
     handshake::ask(&stream, &handshake::key()?, &launch.hash()?)?;
     Ok(stream.into())
 }
 
-/// Listens at the socket that is our standard input.
-pub fn serve() -> anyhow::Result<()> {
+pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
     let key = handshake::key()?;
-    let listener = TcpListener::from(stdin().as_fd().try_clone_to_owned()?);
-    listener.local_addr().context("standard input is no socket")?;
     loop {
         let (stream, from) = match listener.accept() {
             Ok(asked) => asked,

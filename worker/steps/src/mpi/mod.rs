@@ -1,11 +1,22 @@
 //! Connects a step's tasks into one MPI program. Each task is offered both protocols (`pmi`, `pmix`), and its MPI library chooses.
 
+pub mod library;
 pub mod pmi;
 pub mod pmix;
 
 use super::wire::{Fence, FromPart, TaskEvent, ToPart};
+use library::PmixLack;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A part reports its [`PmixLack`] as a PMI line of this rank. The launcher of an earlier release ignores that line, but would take a new
+/// kind of message for a lost connection.
+const NO_RANK: u32 = u32::MAX;
+
+/// The message with which a part reports that it cannot serve PMIx.
+pub(crate) fn report_lack(lack: &PmixLack) -> FromPart {
+    FromPart::Pmi { rank: NO_RANK, line: serde_json::json!(lack).to_string() }
+}
 
 /// All ranks of a step, as seen by one part (the step's share of one machine).
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,11 +40,14 @@ pub enum MpiReply {
     ToPart(usize, ToPart),
     /// An event of the task with this rank. A message causes at most one event.
     Task(u32, TaskEvent),
+    /// This host cannot serve PMIx.
+    NoPmix(String, PmixLack),
 }
 
 /// The launcher's side of both protocols. Pure.
 pub struct MpiExchange {
     parts: Vec<u32>,
+    hosts: Vec<String>,
     pmi: pmi::Server,
     /// The data of open fences, by their ranks and by the part that sent it.
     fences: BTreeMap<(Vec<u32>, usize), VecDeque<Vec<u8>>>,
@@ -43,6 +57,7 @@ impl MpiExchange {
     pub fn new(world: &MpiWorld) -> MpiExchange {
         MpiExchange {
             parts: world.parts.clone(),
+            hosts: world.hosts.clone(),
             pmi: pmi::Server::new(&world.name, &world.parts),
             fences: BTreeMap::new(),
         }
@@ -61,6 +76,10 @@ impl MpiExchange {
                     pmi::Effect::Refuse(why) => MpiReply::Task(rank, TaskEvent::Aborted(1, why)),
                 };
                 self.pmi.handle(rank, &line).into_iter().map(reply).collect()
+            }
+            FromPart::Pmi { rank: NO_RANK, line } => {
+                let lack = serde_json::from_str(&line).unwrap_or(PmixLack::Broken(line));
+                vec![MpiReply::NoPmix(self.hosts[from].clone(), lack)]
             }
             FromPart::Fence(fence) => self.enter_fence(from, fence),
             _ => Vec::new(),

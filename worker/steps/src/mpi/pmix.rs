@@ -4,20 +4,17 @@
 
 #![allow(unsafe_code)]
 
+use super::library::PmixLibrary;
 use super::{MpiWorld, aborted};
 use crate::wire::{Fence, FromPart, Outbox, TaskEvent};
-use anyhow::{Context, ensure};
-use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_NOW};
+use anyhow::ensure;
+use libloading::os::unix::Library;
 use parking_lot::Mutex;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::ptr::{null, null_mut};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
-
-const LIBRARY: &str = "libpmix.so.2";
-/// This variable overrides the library's path.
-const VARIABLE: &str = "LOTE_PMIX";
 
 type Status = c_int;
 const SUCCESS: Status = 0;
@@ -106,35 +103,18 @@ pub struct Server {
     namespace: [u8; 256],
 }
 
-/// Loads `libpmix`. Prefers the library of the Open MPI on `PATH`, because conda and pip install one along with `mpirun`.
-fn load(variable: impl Fn(&str) -> Option<PathBuf>) -> anyhow::Result<Option<Library>> {
-    // SAFETY: the library is the job's own choice, and this process has the job's rights.
-    let open = |path: &Path| unsafe { Library::open(Some(path), RTLD_NOW | RTLD_GLOBAL) };
-    if let Some(chosen) = variable(VARIABLE) {
-        return open(&chosen).map(Some).context(VARIABLE);
-    }
-    let path = variable("PATH").unwrap_or_default();
-    let folder =
-        std::env::split_paths(&path).find(|folder| folder.is_absolute() && folder.join("mpirun").is_file());
-    let beside = folder
-        .iter()
-        .flat_map(|folder| ["../lib", "../lib/openmpi"].map(|lib| folder.join(lib).join(LIBRARY)));
-    Ok(beside.chain([LIBRARY.into()]).find_map(|path| open(&path).ok()))
-}
-
 impl Server {
-    /// Starts the server. Returns `None` if the machine has no library. The library keeps its files in `folder`. `variable` reads the
-    /// tasks' environment.
+    /// Starts the server. The library keeps its files in `folder`.
     pub fn start(
+        PmixLibrary { library, .. }: PmixLibrary,
         world: &MpiWorld,
         folder: &Path,
         launcher: &Arc<Outbox<FromPart>>,
-        variable: impl Fn(&str) -> Option<PathBuf>,
-    ) -> anyhow::Result<Option<Server>> {
+    ) -> anyhow::Result<Server> {
         type Init = unsafe extern "C" fn(*const *const (), *const Info, usize) -> Status;
         type Register =
             unsafe extern "C" fn(*const u8, c_int, *const Info, usize, Completion, Opaque) -> Status;
-        let Some(library) = load(variable)? else { return Ok(None) };
+
         // Leak the library, because its threads run until the process ends.
         let server = Server { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
@@ -162,7 +142,7 @@ impl Server {
                 register(server.namespace.as_ptr(), ranks, job.as_ptr(), job.len(), done, context)
             })?;
         }
-        Ok(Some(server))
+        Ok(server)
     }
 
     /// Registers a rank, and returns the environment variables with which the rank connects to this server.

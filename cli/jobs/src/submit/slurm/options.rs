@@ -124,7 +124,7 @@ pub const OPTIONS: &[OptionSpec] = &[
         "propagate",
         ' ',
         Maybe,
-        "the `ulimit` values that the job takes from here: `ALL` (the default), `NONE`, or a list as `STACK,NOFILE`",
+        "the `ulimit` values that the job takes from here: `ALL` (the default), `NONE`, or a list as `STACK,NOFILE`; `MEMLOCK` is as high as the machine allows, unless the list names it",
     ),
     works("qos", 'q', Value, "kept and shown; a pool's --preemptible-qos makes the job preemptible"),
     works("quiet", 'Q', Nothing, "prints nothing"),

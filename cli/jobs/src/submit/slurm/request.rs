@@ -50,7 +50,7 @@ pub struct JobRequest {
     /// The items of `--export`.
     pub exports: Vec<String>,
     /// The resource limits that the job takes from the submitting process.
-    pub limits: Vec<Limit>,
+    pub limits: Vec<(Limit, Option<u64>)>,
 
     /// The faults that do not stop the job.
     pub warnings: Vec<String>,
@@ -191,18 +191,21 @@ fn start_conditions(
     Ok(StartConditions { hold, not_before, after, after_any, if_never, cluster_hold: None })
 }
 
-/// The resource limits that `--propagate` names. As in Slurm, the default is all of them.
-fn propagated_limits(list: &str) -> anyhow::Result<Vec<Limit>> {
+/// The resource limits that `--propagate` names, with their values. As in Slurm, the default is all of them.
+fn propagated_limits(list: &str) -> anyhow::Result<Vec<(Limit, Option<u64>)>> {
+    let own = |limit: Limit| (limit, rustix::process::getrlimit(limit.resource()).current);
+    // A login shell may lock only a few MiB, which is too little for InfiniBand.
+    let unnamed = |limit| if limit == Limit::Memlock { (limit, None) } else { own(limit) };
     let named = |name: &str| {
         let found = Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
-        found.map(|(limit, _)| *limit).with_context(|| {
+        found.map(|(limit, _)| own(*limit)).with_context(|| {
             let known = Limit::ALL.map(|(_, name)| name).join(", ");
             format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}")
         })
     };
 
     match list.to_uppercase().as_str() {
-        "" | "ALL" => Ok(Limit::ALL.map(|(limit, _)| limit).into()),
+        "" | "ALL" => Ok(Limit::ALL.map(|(limit, _)| unnamed(limit)).into()),
         "NONE" => Ok(Vec::new()),
         list => list.split(',').map(named).collect(),
     }

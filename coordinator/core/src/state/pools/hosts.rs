@@ -7,7 +7,10 @@ use crate::state::keys;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
-use lote_types::model::{BootId, HostCapacity, HostCondition, HostKey, Machine, MachineLoad, NodeKey};
+use lote_types::model::{
+    BootId, HostCapacity, HostCondition, HostKey, HostSurvey, Machine, MachineFault, MachineLoad, NodeKey,
+    SURVEY_PROTOCOL,
+};
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
 /// The details that a host reports when it joins.
@@ -54,6 +57,10 @@ impl Cluster {
                 // Clear the stored condition: the worker may run another build now, and will report its condition again.
                 if host.condition.take().is_some() {
                     step.delete(keys::host_condition(key));
+                }
+                // The survey stays if the worker can renew it, so that a job's machines meet at one port across a change of leader.
+                if seen.capacity.number(PROTOCOL_LABEL) < SURVEY_PROTOCOL && host.survey.take().is_some() {
+                    step.delete(keys::host_survey(key));
                 }
             }
             None => {
@@ -127,13 +134,48 @@ impl Cluster {
             Machine::of(&host.record.capacity).filter(|machine| machine.has.gpus != condition.usable_gpus);
         if machine.is_some() {
             host.record.capacity.set_gpus(condition.usable_gpus);
-            step.put(keys::host(key), &host.record);
-            let capacity = host.record.capacity.clone();
-            self.change_machine(key, &capacity);
-            step.dispatch.extend(self.pools.keys().copied());
-            step.event(Event::HostsChanged);
+            self.save_capacity(step, key);
         }
         Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn note_host_survey(
+        &mut self,
+        step: &mut Step,
+        key: HostKey,
+        survey: &HostSurvey,
+    ) -> Reply {
+        let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
+        host.survey = Some(survey.clone());
+        step.put(keys::host_survey(key), survey);
+
+        if host.record.capacity.gpu_type() != survey.gpu_model.as_deref() {
+            host.record.capacity.set_gpu_model(survey.gpu_model.as_deref());
+            self.save_capacity(step, key);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Stores a host's changed capacity, and lets waiting tasks use it.
+    fn save_capacity(&mut self, step: &mut Step, key: HostKey) {
+        let Some(host) = self.hosts.get(&key) else { return };
+        step.put(keys::host(key), &host.record);
+
+        let capacity = host.record.capacity.clone();
+        self.change_machine(key, &capacity);
+        step.dispatch.extend(self.pools.keys().copied());
+        step.event(Event::HostsChanged);
+    }
+
+    /// The host's last survey, even if the host does not answer; `None` for the worker of a release.
+    pub fn host_survey(&self, key: HostKey) -> Option<&HostSurvey> {
+        self.hosts.get(&key)?.survey.as_ref()
+    }
+
+    /// The failed looks of a host that answers.
+    pub fn machine_faults(&self, key: HostKey) -> &[MachineFault] {
+        let host = self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined);
+        host.and_then(|host| host.survey.as_ref()).map_or(&[], |survey| &survey.faults)
     }
 
     /// The host's last reported condition; `None` if it has not reported any or does not answer.

@@ -1,0 +1,56 @@
+//! Finds the address that a worker announces: the one in the network over which the machines reach the coordinators.
+
+use crate::cluster::{address_towards, local_addresses, outward_address};
+use crate::member_settings::WorkerSettings;
+use lote_worker::Coordinator;
+use lote_worker::address::AnnouncedAddress;
+use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::sync::Arc;
+
+pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> AnnouncedAddress {
+    if let Some(address) = &settings.advertise {
+        return AnnouncedAddress::fixed(address.clone());
+    }
+
+    let addresses = coordinators.iter().flat_map(|(_, addresses)| addresses);
+    let mut hosts: Vec<String> =
+        addresses.filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned())).collect();
+    hosts.retain(|host| host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()));
+    if hosts.is_empty() {
+        return AnnouncedAddress::fixed(Ipv4Addr::LOCALHOST.to_string());
+    }
+
+    match settings.p2p_bind {
+        Some(bound) if !bound.ip().is_unspecified() => AnnouncedAddress::fixed(bound.ip().to_string()),
+        _ => AnnouncedAddress::find(outward_address().to_string(), Arc::new(move || towards(&hosts))).await,
+    }
+}
+
+/// This machine's address on the route to one of the coordinators' hosts.
+fn towards(hosts: &[String]) -> Result<String, String> {
+    let mut own_name = None;
+    let mut why = "no IPv4 route leads to a coordinator".to_owned();
+
+    for host in hosts {
+        let Ok(addresses) = (host.as_str(), 0).to_socket_addrs() else {
+            why = format!("the name `{host}` cannot be resolved");
+            continue;
+        };
+        for address in addresses {
+            if address.ip().is_loopback() {
+                own_name = Some(host);
+            } else if let IpAddr::V4(ip) = address.ip()
+                && let Some(own) = address_towards(ip)
+            {
+                return Ok(own.to_string());
+            }
+        }
+    }
+
+    // Debian resolves a machine's own name to 127.0.1.1, which does not tell the network. But the other machines reach the coordinator
+    // by that name, so they reach this worker by it too.
+    let name = own_name.ok_or(why)?;
+    let outward = outward_address();
+    let has_one_network = !outward.is_loopback() && local_addresses().iter().all(|own| *own == outward);
+    Ok(if has_one_network { outward.to_string() } else { name.clone() })
+}

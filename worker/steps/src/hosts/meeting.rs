@@ -1,0 +1,187 @@
+//! How the first host of a job learns the agents of the others: each of them connects to it.
+//!
+//! The meeting runs in the background, so the coordination command returns at once. Until all those commands have returned, a silent host
+//! may still be downloading files. Afterwards it is unreachable, so the job's own command waits only briefly, and names the connection in
+//! the job's output.
+
+use super::ports::{self, CONNECT_WITHIN};
+use super::{JobHost, handshake, own_name};
+use crate::environment::own_resources;
+use crate::layout::JobNode;
+use anyhow::{Context, bail, ensure};
+use lote_shared::typed::hostlist::sort_key;
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The hosts that have come so far, on the first host.
+const FILE: &str = "slurm-hosts.json";
+const ADDRESS: &str = "AZ_BATCH_MASTER_NODE";
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+const TRY_WITHIN: Duration = Duration::from_secs(5);
+
+fn required(name: &str) -> anyhow::Result<String> {
+    std::env::var(name).with_context(|| format!("{name} is not set"))
+}
+
+/// The announced addresses of the job's hosts, starting with the first host.
+fn addresses() -> anyhow::Result<Vec<String>> {
+    Ok(required("AZ_BATCH_NODE_LIST")?.split(';').map(str::to_owned).collect())
+}
+
+fn file() -> anyhow::Result<PathBuf> {
+    Ok(PathBuf::from(required("AZ_BATCH_TASK_SHARED_DIR")?).join(FILE))
+}
+
+fn own_node() -> JobNode {
+    let (cores, gpus) = own_resources();
+    JobNode { host: own_name(), cores, gpus }
+}
+
+pub fn is_first_host() -> anyhow::Result<bool> {
+    Ok(required("AZ_BATCH_IS_CURRENT_NODE_MASTER")? == "true")
+}
+
+fn save(hosts: &[JobHost]) -> anyhow::Result<()> {
+    let file = file()?;
+    let draft = file.with_extension("new");
+    std::fs::write(&draft, serde_json::to_vec(hosts)?)
+        .and_then(|()| std::fs::rename(&draft, &file))
+        .with_context(|| format!("writing {}", file.display()))
+}
+
+/// The hosts that have come; empty if no meeting was opened here.
+fn load() -> anyhow::Result<Vec<JobHost>> {
+    let Ok(file) = file() else { return Ok(Vec::new()) };
+    match std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        hosts => hosts.with_context(|| format!("reading {}", file.display())),
+    }
+}
+
+/// All hosts of this job, starting with the one that runs the script; empty for a single-host job.
+pub fn members() -> anyhow::Result<Vec<JobHost>> {
+    let began = Instant::now();
+    loop {
+        let hosts = load()?;
+        if hosts.is_empty() || hosts.len() >= addresses()?.len() {
+            return Ok(hosts);
+        }
+
+        if began.elapsed() > CONNECT_WITHIN {
+            let mut missing = addresses()?.split_off(1);
+            missing.retain(|address| hosts[1..].iter().all(|host| host.agent.ip().to_string() != *address));
+            bail!(
+                "{} cannot reach {} at {}, where the machines of this job meet; {}",
+                missing.join(", "),
+                own_name(),
+                required(ADDRESS)?,
+                ports::remedy()?
+            );
+        }
+        std::thread::sleep(LOOK_EVERY);
+    }
+}
+
+/// Opens the meeting on the first host, whose agent listens at `agent_port`.
+pub fn open(agent_port: u16) -> anyhow::Result<TcpListener> {
+    save(&[JobHost { node: own_node(), agent: (Ipv4Addr::LOCALHOST, agent_port).into() }])?;
+
+    let port: u16 = required(ADDRESS)?.rsplit_once(':').context("the meeting has no port")?.1.parse()?;
+    let began = Instant::now();
+    loop {
+        match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
+            // Another job may be meeting at the same port.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < CONNECT_WITHIN => {
+                std::thread::sleep(LOOK_EVERY)
+            }
+            bound => return bound.with_context(|| format!("port {port}, where the hosts of this job meet")),
+        }
+    }
+}
+
+/// Receives the other hosts until all have come.
+pub fn hold(listener: &TcpListener) -> anyhow::Result<()> {
+    let key = handshake::key()?;
+    let mut hosts = load()?;
+    while hosts.len() < addresses()?.len() {
+        receive(listener, &key, &mut hosts)?;
+        save(&hosts)?;
+    }
+    Ok(())
+}
+
+/// Adds the next caller to the hosts if it belongs to the job. Only a refusal is answered, because earlier releases accept in silence.
+fn receive(listener: &TcpListener, key: &[u8; 32], hosts: &mut Vec<JobHost>) -> io::Result<()> {
+    let (mut stream, from) = listener.accept()?;
+    match handshake::hear::<(JobNode, u16)>(&stream, key) {
+        Ok((node, port)) => {
+            hosts.push(JobHost { node, agent: SocketAddr::new(from.ip(), port) });
+            hosts[1..].sort_by(|one, other| {
+                (sort_key(&one.node.host), one.agent).cmp(&(sort_key(&other.node.host), other.agent))
+            });
+            // A host calls again if its connection broke.
+            hosts.dedup();
+        }
+        Err(error) => {
+            eprintln!("lote: {from} is no host of this job: {error:#}");
+            // The caller may be gone.
+            let _ = stream.write_all(b"refused\n");
+        }
+    }
+    Ok(())
+}
+
+/// Tells the first host where this host's agent listens. Tries until that succeeds or the job ends.
+pub fn attend(agent_port: u16) -> anyhow::Result<()> {
+    let key = handshake::key()?;
+    let address = required(ADDRESS)?;
+    let own = (own_node(), agent_port);
+    let call = || introduce(&ports::connect(&address, TRY_WITHIN)?, &key, &own);
+
+    let began = Instant::now();
+    let mut has_warned = false;
+    while let Err(error) = call() {
+        if began.elapsed() > TRY_WITHIN && !has_warned {
+            eprintln!("lote: still trying to reach the first host of this job at {address}: {error:#}");
+            has_warned = true;
+        }
+        std::thread::sleep((began.elapsed() / 10).clamp(LOOK_EVERY, RETRY_PAUSE_MAX));
+    }
+    Ok(())
+}
+
+fn introduce(mut stream: &TcpStream, key: &[u8; 32], own: &(JobNode, u16)) -> anyhow::Result<()> {
+    handshake::ask(stream, key, own)?;
+    ensure!(stream.read(&mut [0])? == 0, "another job meets there");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_host_learns_where_the_others_are() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let node = |host: &str| JobNode { host: host.to_owned(), ..JobNode::default() };
+        let calls = [(1, "n3", 3), (2, "stranger", 9), (1, "n1", 1), (1, "n3", 3)];
+        let others = std::thread::spawn(move || {
+            calls.map(|(key, host, port)| {
+                introduce(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port)).is_ok()
+            })
+        });
+
+        let mut hosts = vec![JobHost { node: node("n2"), agent: (Ipv4Addr::LOCALHOST, 2).into() }];
+        for _ in calls {
+            receive(&listener, &[1; 32], &mut hosts).unwrap();
+        }
+        assert_eq!(others.join().unwrap(), [true, false, true, true]);
+        let told: Vec<_> = hosts.iter().map(|host| (host.node.host.as_str(), host.agent.port())).collect();
+        assert_eq!(told, [("n2", 2), ("n1", 1), ("n3", 3)]);
+    }
+}
