@@ -129,8 +129,12 @@ pub async fn connect_with_boot(config: &KeeperConfig, boot: Option<u64>) -> Resu
 
         let running = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if !running {
-            // After `SCOPE_TRIES` failed starts, start the keeper without a systemd scope.
             starts += 1;
+            if config.wants_scope && starts == SCOPE_TRIES + 1 {
+                tracing::warn!(
+                    "the keeper does not start; trying without a scope of systemd, and so without kernel limits (see keeper.log)"
+                );
+            }
             child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
         }
 

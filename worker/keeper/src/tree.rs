@@ -50,7 +50,16 @@ pub struct Owner {
 /// Every living process of the machine, zombies left out.
 pub fn processes() -> BTreeMap<u32, Process> {
     let mut found = BTreeMap::new();
-    let Ok(entries) = fs::read_dir("/proc") else { return found };
+    let entries = match fs::read_dir("/proc") {
+        Ok(entries) => entries,
+        Err(error) => {
+            static WARNED: std::sync::Once = std::sync::Once::new();
+            WARNED.call_once(
+                || tracing::warn!(%error, "could not list /proc; processes of tasks may escape their limits"),
+            );
+            return found;
+        }
+    };
     for entry in entries.flatten() {
         let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         if let Some(process) = read_process(id) {
