@@ -235,11 +235,15 @@ def test_libpmix_is_found_or_its_lack_is_named(start_lab: StartLab) -> None:
     """)
     build_mpi_program(lab, "openmpi")
 
-    assert lab.run("-N2", "srun hostname | sort") == ("COMPLETED", "n1\nn2\n", "")
+    state, output, errors = lab.run("-N2", "srun hostname | sort")
+    assert (state, output) == ("COMPLETED", "n1\nn2\n")
+    assert "warning: Open MPI cannot start on n2" in errors
+    assert lab.run("-w n2", "srun hostname") == ("COMPLETED", "n2\n", "")
+
     for step in ("srun --mpi=pmix true", "srun sh -c '[ $(hostname) = n2 ] || exec ./openmpi'"):
         state, _, errors = lab.run(MPI_JOB, step)
         assert state == "FAILED"
-        assert "Open MPI cannot start on n2, because libpmix.so.2 is not found" in errors
+        assert "error: Open MPI cannot start on n2, because libpmix fails (it is not found" in errors
         assert "--mpi=none" not in errors
 
     # A virtualenv that is not activated, whose programs find their libraries themselves.

@@ -86,9 +86,7 @@ impl Machine {
     /// Like [`Machine::this`], but also finds and monitors the GPUs, and fails if `gpus` exceeds the number that the worker may use.
     pub fn with_gpus(gpus: Option<u32>) -> Result<Machine, String> {
         let machine = Machine::this(gpus);
-        machine
-            .watch_gpus(gpus.unwrap_or(0))
-            .map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
+        machine.watch_gpus(gpus).map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
         machine.gpus().check_count()?;
         Ok(machine)
     }
@@ -119,7 +117,7 @@ impl Machine {
     }
 
     /// Starts the thread that reads the GPUs, and waits for its first look.
-    fn watch_gpus(&self, stated: u32) -> io::Result<()> {
+    fn watch_gpus(&self, stated: Option<u32>) -> io::Result<()> {
         self.gpus().update(reader::failed_look(&io::ErrorKind::TimedOut.into()), boottime_ms());
 
         let parts = Arc::downgrade(&self.parts);
@@ -129,9 +127,12 @@ impl Machine {
             parts.lock().gpus.update(look, boottime_ms());
             // Only the first look is awaited.
             let _ = looked.try_send(());
-            true
+            // A worker that offers no GPU needs only one look, for its device filter.
+            stated != Some(0)
         };
-        std::thread::Builder::new().name("gpus".into()).spawn(move || reader::watch(stated, note))?;
+        std::thread::Builder::new()
+            .name("gpus".into())
+            .spawn(move || reader::watch(stated.unwrap_or(0), note))?;
 
         // After a timeout, the fault from above stands until the look arrives.
         let _ = first_look.recv_timeout(FIRST_LOOK_WITHIN);

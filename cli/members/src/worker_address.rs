@@ -15,8 +15,9 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
     let addresses = coordinators.iter().flat_map(|(_, addresses)| addresses);
     let mut hosts: Vec<String> =
         addresses.filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned())).collect();
+    let knows_any = !hosts.is_empty();
     hosts.retain(|host| host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()));
-    if hosts.is_empty() {
+    if knows_any && hosts.is_empty() {
         return AnnouncedAddress::fixed(Ipv4Addr::LOCALHOST.to_string());
     }
 

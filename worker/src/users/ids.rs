@@ -126,7 +126,8 @@ impl Claims {
 }
 
 fn is_listed(database: &str, id: u32) -> io::Result<bool> {
-    let answer = Command::new("getent").args([database, &id.to_string()]).output()?;
+    // The worker's actors wait for the answer, and a directory service may hang.
+    let answer = Command::new("timeout").args(["2", "getent", database, &id.to_string()]).output()?;
     Ok(super::here::entry_of(&answer)?.is_some())
 }
 

@@ -213,7 +213,13 @@ impl<'a> Starter<'a> {
             variable(super::job::DIRECTORY).unwrap_or_default().join(steps::FOLDER).join(&world.name);
         let programs: Vec<PathBuf> =
             self.launch.tasks.iter().filter_map(|task| task.program.clone()).collect();
-        let library = library::find(variable, &programs)?;
+        let library = match library::find(variable, &programs) {
+            // Unlike a machine without any MPI, this deserves a warning.
+            Err(PmixLack::Missing) if world.parts.len() > 1 && library::has_open_mpi(variable, &programs) => {
+                return Err(PmixLack::Broken("it is not found, although Open MPI is installed".to_owned()));
+            }
+            found => found?,
+        };
 
         let server =
             pmix::Server::start(library, world, self.tasks.pmix_folder.insert(folder), self.launcher);

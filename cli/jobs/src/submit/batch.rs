@@ -102,7 +102,7 @@ impl SlurmSettings {
     }
 
     pub(super) fn complete(&self, submission: &mut Submission) {
-        submission.process.limits.clone_from(&self.limits);
+        submission.process.limits = self.limits.iter().copied().collect();
         submission.process.output.clone_from(&self.output);
         submission.process.slurm = Some(Box::new(self.order.clone()));
 

@@ -44,7 +44,7 @@ impl MachineFault {
     }
 }
 
-/// Variants are encoded by position, so add new variants only at the end.
+/// Variants are encoded by position, so add new variants only just before `Other`, which no worker sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FaultSubject {
@@ -52,4 +52,7 @@ pub enum FaultSubject {
     Address,
     Memory,
     Users,
+    /// A subject of a later release, as a client reads it.
+    #[serde(other)]
+    Other,
 }

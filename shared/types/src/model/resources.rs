@@ -170,10 +170,16 @@ impl HostCapacity {
             .for_each(|label| *label = machine.label());
     }
 
-    /// Changes the driver's name for the host's GPUs.
-    pub fn set_gpu_model(&mut self, model: Option<&str>) {
+    /// Changes the driver's name for the host's GPUs. Returns whether the name was another before.
+    pub fn set_gpu_model(&mut self, model: Option<&str>) -> bool {
+        let known = self.labels.iter().find(|(name, _)| name == GPU_MODEL_LABEL);
+        if known.map(|(_, value)| value.as_str()) == model {
+            return false;
+        }
+
         self.labels.retain(|(name, _)| name != GPU_MODEL_LABEL);
         self.labels.extend(model.map(|model| (GPU_MODEL_LABEL.to_owned(), model.to_owned())));
+        true
     }
 
     /// The type of the host's GPUs, if the operator or the driver names one.

@@ -60,6 +60,8 @@ pub fn mpi_variables() -> anyhow::Result<Vec<(&'static str, String)>> {
         ],
         vec![
             ("MPIR_CVAR_CH3_PORT_RANGE", with_colon.clone()),
+            ("MPICH_PORT_RANGE", with_colon.clone()),
+            ("MPIR_CVAR_PORT_RANGE", with_colon.clone()),
             ("MPIEXEC_PORT_RANGE", with_colon.clone()),
             ("I_MPI_PORT_RANGE", with_colon),
         ],

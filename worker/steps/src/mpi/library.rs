@@ -62,6 +62,13 @@ pub fn find(
     Err(first_error.map_or(PmixLack::Missing, PmixLack::Broken))
 }
 
+/// Whether the tasks have an Open MPI at hand, and so may need the library.
+pub fn has_open_mpi(variable: impl Fn(&str) -> Option<PathBuf>, programs: &[PathBuf]) -> bool {
+    let path = variable("PATH").unwrap_or_default();
+    let of_programs = programs.iter().filter_map(|program| program.parent().map(Path::to_owned));
+    split_paths(&path).chain(of_programs).any(|folder| folder.join("ompi_info").is_file())
+}
+
 /// The folders to search before the system's. conda and pip install the library along with `python` and `mpirun`.
 fn folders(variable: impl Fn(&str) -> Option<PathBuf>, programs: &[PathBuf]) -> Vec<PathBuf> {
     let listed = |name| -> Vec<PathBuf> {

@@ -149,8 +149,7 @@ impl Cluster {
         host.survey = Some(survey.clone());
         step.put(keys::host_survey(key), survey);
 
-        if host.record.capacity.gpu_type() != survey.gpu_model.as_deref() {
-            host.record.capacity.set_gpu_model(survey.gpu_model.as_deref());
+        if host.record.capacity.set_gpu_model(survey.gpu_model.as_deref()) {
             self.save_capacity(step, key);
         }
         Ok(Outcome::Done)
