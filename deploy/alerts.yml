@@ -52,3 +52,28 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.operation }} fails with a server error more than once in ten seconds"
+
+      - alert: LoteBackupOld
+        expr: min(lote_backup_age_seconds) > 2 * 86400 or absent(lote_backup_age_seconds)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster has no backup from the last two days
+
+      - alert: LoteGpuLost
+        expr: max by (name) (lote_host_gpus{state="lost"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The driver of {{ $labels.name }} has lost a GPU"
+
+      - alert: LoteResultsUndelivered
+        expr: max(lote_jobs_with_undelivered_results) > 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: Results have not reached their folders for six hours
+          description: "`lote job list` marks the jobs."

@@ -58,6 +58,7 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::HostMaintain { peer, begins: true } | Action::HostDrain { peer, .. } => {
             ("drain machine", peer.clone())
         }
+        Action::HostReboot { peer, .. } => ("reboot machine", peer.clone()),
         Action::HostDrainAt { peer, .. } => ("drain machine", peer.clone()),
         Action::PoolRulesSet { pool, .. } | Action::PoolSpread { pool } => ("change pool", pool.to_string()),
         Action::ClockSet { .. } => ("set time", String::new()),

@@ -26,6 +26,7 @@ mod private_file;
 pub mod replication;
 pub mod restored;
 pub mod service;
+mod status_command;
 pub mod store;
 pub mod tunnels;
 pub mod versions;

@@ -161,6 +161,7 @@ pub struct Coordinator {
     upkeep: Upkeep,
     members: Option<JoinHandle<()>>,
     batch_api: BatchApi,
+    status: StatusSources,
 }
 
 /// The sockets of the HTTP servers, bound before anything else is opened.
@@ -435,7 +436,7 @@ impl Coordinator {
             task_events: events::TaskEvents::start(&engine),
             hosts: Arc::clone(&files),
             monitoring,
-            watch,
+            watch: watch.clone(),
             sources,
             admin,
             passes,
@@ -475,7 +476,16 @@ impl Coordinator {
             upkeep,
             members: keeper,
             batch_api,
+            status: watch,
         })
+    }
+
+    /// From now on, runs a shell command whenever the cluster's status changes. The file `memory` keeps the last reported status.
+    pub fn report_status_to(&self, command: String, memory: PathBuf) {
+        self.background.spawn(
+            "reporting the status",
+            crate::status_command::watch(self.status.clone(), command, memory),
+        );
     }
 
     pub fn engine(&self) -> &Engine {

@@ -17,6 +17,7 @@ pub mod clock;
 pub mod file_names;
 pub mod file_pattern;
 pub mod folders;
+pub mod hook;
 pub mod large_files;
 pub mod machine;
 pub mod manual;

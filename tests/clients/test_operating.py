@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 from harness.unix_users import new_user_id
@@ -206,6 +207,8 @@ def test_a_restored_cluster_holds_its_jobs_and_results_until_they_are_released(l
     lab.start("w2")
     gate.open()
     wait_for("the stored result", lambda: lab.state(travels) == "COMPLETING|0", 60)
+    with urlopen(f"{members.endpoints('c1').batch_url}/metrics", timeout=20) as metrics:
+        assert b"lote_jobs_with_undelivered_results 1\n" in metrics.read()
     made = members.operate("backup", "monday")
 
     members.kill("c1", "w2")
@@ -230,3 +233,10 @@ def test_a_restored_cluster_holds_its_jobs_and_results_until_they_are_released(l
     members.kill("c1")
     members.coordinator("c1")
     assert lab.reason(later) == "BeginTime", "only the first start holds jobs"
+
+
+def test_a_person_sees_a_machine_and_cannot_reboot_it(lab):
+    lab.add("w1")
+    shown = lab.machine.run("ann", "host", "show", "w1").stdout
+    assert "joined the cluster" in shown and "peer" not in shown
+    assert "Permissions" in lab.machine.run("ann", "host", "reboot", "w1").stderr

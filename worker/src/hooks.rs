@@ -6,10 +6,10 @@
 //! Hooks run as the worker's user, often root. So they get the worker's environment, never the job's, which the job's owner controls.
 
 mod owed;
-mod shell;
 
 use crate::outgoing::Outgoing;
 use futures::future::join_all;
+use lote_shared::hook;
 use lote_shared::model::{Assignment, HookReport, TASK_HOOK_LIMIT_MS, TaskKey};
 use lote_shared::protocol::host::HostMessage;
 use owed::OwedEpilogs;
@@ -34,6 +34,8 @@ pub struct Hooks {
     pub health_check_every: Option<Duration>,
     pub prolog: Option<String>,
     pub epilog: Option<String>,
+    /// Reboots the machine. There is no default, so only a worker that was given this command can do so.
+    pub reboot: Option<String>,
 }
 
 /// What a prolog or epilog is told about its job.
@@ -41,6 +43,12 @@ pub struct Hooks {
 pub(crate) struct HookJob {
     number: u32,
     owner: String,
+}
+
+impl HookJob {
+    fn variables(&self) -> [(&'static str, String); 2] {
+        [("LOTE_JOB_NUMBER", self.number.to_string()), ("LOTE_JOB_OWNER", self.owner.clone())]
+    }
 }
 
 impl From<&Assignment> for HookJob {
@@ -118,7 +126,7 @@ impl HookRunner {
         };
 
         if let Some(command) = &self.hooks.health_check
-            && let Err(how) = shell::run(command, None, CHECK_LIMIT).await
+            && let Err(how) = hook::run(command, &[], CHECK_LIMIT).await
         {
             *passes = 0;
             self.report(HookReport::Unhealthy { reason: format!("its health check {how}") });
@@ -173,7 +181,7 @@ impl HookRunner {
         }
 
         let Some(command) = &self.hooks.prolog else { return true };
-        let Err(how) = shell::run(command, Some(job), TASK_HOOK_LIMIT).await else { return true };
+        let Err(how) = hook::run(command, &job.variables(), TASK_HOOK_LIMIT).await else { return true };
         self.report(HookReport::PrologFailed { task, reason: format!("its prolog {how}") });
         false
     }
@@ -194,7 +202,7 @@ impl HookRunner {
     /// Runs the epilog, if there is one. A failure drains the machine only if the epilog `must_pass`.
     pub(crate) async fn run_epilog(&self, attempt: &str, job: &HookJob, must_pass: bool) {
         let Some(command) = &self.hooks.epilog else { return };
-        if let Err(how) = shell::run(command, Some(job), TASK_HOOK_LIMIT).await {
+        if let Err(how) = hook::run(command, &job.variables(), TASK_HOOK_LIMIT).await {
             let reason = format!("its epilog {how}");
             tracing::error!(reason, job = job.number, "a hook of this machine failed");
             if must_pass {

@@ -14,6 +14,7 @@
 
 mod config;
 mod inputs;
+mod reboot;
 mod stopping;
 mod succession;
 
@@ -48,6 +49,7 @@ use lote_shared::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, 
 use lote_shared::protocol::session::LeaseClock;
 use lote_shared::versions::host as released;
 use parking_lot::Mutex;
+use reboot::Rebooter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -221,6 +223,7 @@ impl Supervisor {
             waiting: Vec::new(),
             signals: signal_sender,
             inputs: HostInputs { events, session, signals, is_keeper_gone: false },
+            rebooter: Rebooter::start(Arc::clone(&context), self.config.hooks.reboot.clone()),
             is_shutting_down,
         };
         // An exit without a context is an earlier keeper's, and no attempt adopts it.
@@ -276,6 +279,7 @@ struct Host {
     /// The channel for nodes to report their end. It can be unbounded, because each node sends at most once.
     signals: mpsc::UnboundedSender<NodeExit>,
     inputs: HostInputs,
+    rebooter: Option<Rebooter>,
     is_shutting_down: bool,
 }
 
@@ -472,6 +476,14 @@ impl Host {
                 let _ = reply.send(hello);
             }
             FromSession::Welcome { welcome, restarted } => self.on_welcome(*welcome, restarted),
+            FromSession::Message(LeaderMessage::RebootMachine(order)) => {
+                // The leader repeats the order, so a worker that is still busy can skip it.
+                if let Some(rebooter) = &self.rebooter
+                    && self.is_quiet().await
+                {
+                    actix_rt::spawn(rebooter.clone().obey(order));
+                }
+            }
             FromSession::Message(message) => self.on_leader(message),
             FromSession::Acknowledged(acknowledged) => {
                 for (node, attempts) in acknowledged {
@@ -516,6 +528,9 @@ impl Host {
     }
 
     fn on_welcome(&mut self, welcome: Welcome, restarted: bool) {
+        if let Some(rebooter) = &self.rebooter {
+            rebooter.report();
+        }
         self.context.outgoing.push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {

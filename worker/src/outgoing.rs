@@ -4,7 +4,9 @@
 //! The queue lives until the host's actors restart. It records which message carries each attempt's final report. When the leader
 //! acknowledges that message, the node is informed and lets the keeper (task supervisor) discard the exit record.
 
-use lote_shared::model::{AttemptRef, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey};
+use lote_shared::model::{
+    AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
+};
 use lote_shared::protocol::host::{Frame, HostMessage};
 use lote_shared::protocol::session::{Accept, Error, Limits, Resume, Resumed, Session};
 use lote_shared::versions::host as released;
@@ -83,6 +85,8 @@ impl Outgoing {
                 let Some(reason) = report.failure() else { return };
                 HostMessage::Failed { reason: reason.to_owned() }
             }
+            (LeaderBuild::Current { protocol: REBOOT_PROTOCOL.. }, message @ HostMessage::Boot(_)) => message,
+            (_, HostMessage::Boot(_)) => return,
             (_, message) => message,
         };
         match state.leader {
@@ -262,6 +266,7 @@ fn supersedes(new: &HostMessage, earlier: &HostMessage) -> bool {
         }
         (HostMessage::Hook(new), HostMessage::Hook(earlier)) => is_of_prolog(new) == is_of_prolog(earlier),
         (HostMessage::Failed { .. }, HostMessage::Failed { .. })
+        | (HostMessage::Boot(BootReport::Running(_)), HostMessage::Boot(BootReport::Running(_)))
         | (HostMessage::Condition(_), HostMessage::Condition(_)) => true,
         _ => false,
     }

@@ -1,8 +1,9 @@
-//! Finds a cluster's members by their names, and drains workers.
+//! Finds a cluster's members by their names, and drains and reboots workers.
 
 use crate::Client;
 use crate::options::{ClientOptions, client};
 use anyhow::{Context, bail};
+use lote_api::hosts::{HostDetails, RebootRequest, reboot_path};
 use lote_api::members::{Machine, Maintenance, Member, Members};
 use lote_api::states::MemberState;
 use lote_api::status::{Host, PATH, Status};
@@ -33,9 +34,37 @@ pub async fn maintain(
     body: &Maintenance,
 ) -> anyhow::Result<(Client, String, Value)> {
     let client = client(common)?;
-    let mut found = members(&client).await?;
-    keep_workers(&mut found, host);
     let verb = if body.begins { "drain" } else { "resume" };
+    let peer = find_worker(&client, common, verb, host).await?;
+    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
+    Ok((client, peer, serde_json::from_slice(&answer)?))
+}
+
+/// Asks for the reboot of a worker's machine. Returns the worker's peer id, and its details from before the request.
+pub async fn reboot(
+    client: &Client,
+    common: &ClientOptions,
+    host: &str,
+    reason: Option<String>,
+) -> anyhow::Result<(String, HostDetails)> {
+    let peer = find_worker(client, common, "reboot", host).await?;
+    match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
+        Err(error) if crate::is_unknown_route(&error) => {
+            bail!("the coordinator is older than this `lote` and cannot reboot machines; upgrade it")
+        }
+        answer => Ok((peer, serde_json::from_slice(&answer?)?)),
+    }
+}
+
+/// The peer id of a worker. Waits a moment for one that has just joined and not yet connected.
+async fn find_worker(
+    client: &Client,
+    common: &ClientOptions,
+    verb: &str,
+    host: &str,
+) -> anyhow::Result<String> {
+    let mut found = members(client).await?;
+    keep_workers(&mut found, host);
     let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
     for _ in 0..JOIN_LOOKS {
         let is_new = |member: &Member| member.public.is_worker() && member.public.state.is_none();
@@ -43,10 +72,9 @@ pub async fn maintain(
             break;
         }
         tokio::time::sleep(DRAIN_LOOK).await;
-        found = members(&client).await?;
+        found = members(client).await?;
     }
-    let answer = client.post(&format!("/lote/members/{peer}/maintenance"), &json!(body)).await?;
-    Ok((client, peer, serde_json::from_slice(&answer)?))
+    Ok(peer)
 }
 
 /// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually have the same name,

@@ -198,7 +198,17 @@ async fn take(arguments: &BackupArguments) -> anyhow::Result<List> {
     lote_client::private_file::write_private(&folder.join(LIST), &serde_json::to_vec_pretty(&list)?)?;
     let unfinished = folder.join(UNFINISHED);
     fs::remove_file(&unfinished).with_context(|| format!("removing {}", unfinished.display()))?;
+    record_in_cluster(&client).await;
     Ok(list)
+}
+
+/// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record that.
+async fn record_in_cluster(client: &Client) {
+    if let Err(error) = client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
+        && !lote_client::is_unknown_route(&error)
+    {
+        eprintln!("lote: the backup is complete, but `lote status` will not show it: {error:#}");
+    }
 }
 
 /// Fetches every chunk that the manifests need, chunk lists first. Returns the number of chunks.

@@ -99,6 +99,9 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
     };
     let coordinator = Coordinator::start_with_console(lote_console::routes, config).await?;
     kept.introduce(&coordinator, &facts)?;
+    if let Some(command) = &settings.status_command {
+        coordinator.report_status_to(command.clone(), folder.path().join("reported-status"));
+    }
     let endpoints = Endpoints {
         batch: base_url(Some(&joinable), settings.https, coordinator.batch_address()),
         blob: match &settings.domain {

@@ -75,6 +75,9 @@ pub struct CoordinatorArguments {
     /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
+    /// Shell command that runs when the first line of `lote status` changes, with that line in LOTE_STATUS
+    #[arg(long, env = "LOTE_STATUS_COMMAND", value_name = "COMMAND")]
+    pub status_command: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -146,6 +149,9 @@ pub struct WorkerArguments {
     /// Shell command that runs after each task, with the same variables; if it fails, the machine is drained
     #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
     pub epilog: Option<String>,
+    /// Shell command by which `lote host reboot` reboots this machine, such as `systemctl reboot` [default: none, so reboots are refused]
+    #[arg(long, env = "LOTE_REBOOT_COMMAND", value_name = "COMMAND")]
+    pub reboot_command: Option<String>,
 }
 
 /// The settings file, which a coordinator and a worker may share.
@@ -181,6 +187,8 @@ struct File {
     health_check_seconds: Option<NonZeroU32>,
     prolog: Option<String>,
     epilog: Option<String>,
+    reboot_command: Option<String>,
+    status_command: Option<String>,
 }
 
 /// The resolved settings of a coordinator.
@@ -209,6 +217,7 @@ pub struct CoordinatorSettings {
     pub https: bool,
     /// The settings for the background maintenance of stored file chunks.
     pub storage: upkeep::Settings,
+    pub status_command: Option<String>,
 }
 
 /// The resolved settings of a worker.
@@ -323,6 +332,7 @@ impl CoordinatorArguments {
             discover: self.discover || file.discover.unwrap_or(false),
             https: !on_this_machine && !insecure,
             storage: storage(self.storage_grace_seconds.or(file.storage_grace_seconds))?,
+            status_command: self.status_command.or(file.status_command),
         };
         let binds = [batch_bind, blob_bind, p2p_bind, settings.join_bind];
         let fixed = binds.iter().filter(|bind| bind.port() != 0);
@@ -366,6 +376,10 @@ impl WorkerArguments {
                     .map(|seconds| Duration::from_secs(seconds.get().into())),
                 prolog: self.prolog.or(file.prolog),
                 epilog: self.epilog.or(file.epilog),
+                reboot: self
+                    .reboot_command
+                    .or(file.reboot_command)
+                    .filter(|command| !command.trim().is_empty()),
             },
         };
         let cores = settings.cores.unwrap_or(1);

@@ -40,6 +40,7 @@ impl Pages {
         inspect::service(config);
         backup::service(config, self.sources.clone());
         members::service(config, self.admin.clone());
+        native::hosts::service(config);
         upgrade::service(config);
         account::service(config);
         identity::service(config);

@@ -208,6 +208,7 @@ impl Retrier<'_> {
         let is_as_it_was = self.request.files.is_none()
             && self.request.snapshot.is_none()
             && self.request.needs.is_empty()
+            && !self.request.is_held
             && choice.people.iter().all(|(stored, _)| is_caller(stored));
         if self.belongs && is_as_it_was && choice.can_be_reactivated {
             self.reactivate(job, &choice).await?;

@@ -219,6 +219,7 @@ impl HostRegistry {
                                     "that a host is not connected"
                                 }
                                 Proposal::LeaseSettled { .. } => "that all hosts have the new lease",
+                                Proposal::RebootDue { .. } => "that a machine can reboot",
                                 Proposal::Allocate(_) => "which hosts carry the nodes of pools",
                             };
                             tracing::warn!(what, %error, "could not record a change of hosts; trying again");
@@ -330,9 +331,22 @@ impl Handler<StateEvents> for HostRegistry {
         let Some(events) = news.0 else { return self.decide(ctx, Hosts::on_events_missed) };
         self.decide(ctx, |core, now, cluster| core.on_events(now, cluster, &events));
         for event in events.iter() {
-            if let Event::PoolRemoved(pool) = event {
-                self.groups.remove(pool);
+            match event {
+                Event::PoolRemoved(pool) => _ = self.groups.remove(pool),
+                Event::HostFailed(host) => self.log_fault(*host),
+                _ => {}
             }
+        }
+    }
+}
+
+impl HostRegistry {
+    fn log_fault(&self, host: HostKey) {
+        let fault = self.engine.read(|cluster| {
+            Some((cluster.host(host)?.name.clone(), cluster.planned_drain(host)?.reason.clone()))
+        });
+        if let Some((worker, reason)) = fault {
+            tracing::warn!(worker, reason, "a worker is drained after a failure");
         }
     }
 }

@@ -104,4 +104,7 @@ pub struct AuditEntry {
     pub by: Option<String>,
     pub action: String,
     pub object: String,
+    /// The name of the machine whose peer id is `object`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
 }

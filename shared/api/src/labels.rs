@@ -35,6 +35,8 @@ pub enum Label {
     CpusPerTask(u32),
     /// The requested GPUs per node. Can change only before the job starts.
     Gpus(GpuRequest),
+    /// Whether the job may start again after it was interrupted.
+    Requeue(bool),
 }
 
 impl Label {
@@ -61,7 +63,12 @@ impl Label {
                 demand.gpu_type.clone_from(of_type);
                 order.set_gpus((count > 0).then_some(count));
             }
-            Label::Comment(_) | Label::Account(_) | Label::Qos(_) | Label::Name(_) | Label::Nice(_) => {
+            Label::Comment(_)
+            | Label::Account(_)
+            | Label::Qos(_)
+            | Label::Name(_)
+            | Label::Nice(_)
+            | Label::Requeue(_) => {
                 return false;
             }
         }

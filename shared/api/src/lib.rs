@@ -9,6 +9,7 @@ pub mod events;
 pub mod filter;
 pub mod folder;
 pub mod fragments;
+pub mod hosts;
 pub mod inspect;
 pub mod jobs;
 pub mod labels;

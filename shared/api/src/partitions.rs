@@ -1,5 +1,7 @@
 //! The pools of an account with their machines, for Slurm's commands.
 
+use crate::hosts::RebootPhase;
+use crate::members::Load;
 use crate::states::{MemberState, Reported};
 use lote_types::model::{HostCapacity, HostChoice, PoolState};
 use serde::{Deserialize, Serialize};
@@ -71,6 +73,11 @@ pub struct Host {
     pub labels: Vec<String>,
     pub sends_mail: bool,
     pub outage: Option<Outage>,
+    /// The measured use of the machine; `None` until its worker has reported it.
+    pub load: Option<Load>,
+    pub kernel: Option<String>,
+    pub booted: Option<u64>,
+    pub reboot: Option<RebootPhase>,
 }
 
 /// Since when and why a host takes no tasks.

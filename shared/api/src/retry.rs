@@ -30,6 +30,9 @@ pub struct Retry {
     pub as_me: bool,
     /// Whether to only find the tasks, without running them.
     pub dry_run: bool,
+    /// Whether the tasks wait until they are released.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_held: bool,
     /// The time limit and resources in which the retry differs from the submitted job.
     #[serde(skip_serializing_if = "TaskNeeds::is_empty")]
     pub needs: TaskNeeds,

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub const PATH: &str = "/lote/status";
+/// `lote backup` posts to this path once its backup is complete.
+pub const BACKUP_TAKEN_PATH: &str = "/lote/backup/taken";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -26,6 +28,8 @@ pub struct Status {
     pub jobs: Vec<JobSummary>,
     pub held_up: Vec<String>,
     pub notes: Vec<String>,
+    /// When the last complete backup ended.
+    pub last_backup: Option<String>,
 }
 
 impl Status {
@@ -44,6 +48,17 @@ pub struct Health {
     pub kinds: Vec<String>,
     /// The problems that block the next maintenance step; `None` from a build that does not know them.
     pub waits_for: Option<Vec<String>>,
+}
+
+impl Health {
+    /// The first line of `lote status`.
+    pub fn line(&self) -> String {
+        if self.problems.is_empty() {
+            "OK".to_owned()
+        } else {
+            format!("DEGRADED: {}", self.problems.join("; "))
+        }
+    }
 }
 
 /// The log and state of the coordinator that answers.

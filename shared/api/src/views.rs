@@ -93,6 +93,8 @@ pub struct JobView {
     #[serde(rename = "memoryMiB")]
     pub memory_mib: u64,
     pub gpus: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpu_type: Option<String>,
     pub time_limit_ms: Option<u64>,
     pub limits: Vec<String>,
     /// The numbers of the jobs that this job waits for.

@@ -297,6 +297,7 @@ impl FakeSession<'_> {
             | LeaderMessage::Limits { .. }
             | LeaderMessage::Clean { .. }
             | LeaderMessage::Trust(_)
+            | LeaderMessage::RebootMachine(_)
             | LeaderMessage::Reboot { .. }
             | LeaderMessage::Forget { .. }
             | LeaderMessage::SlurmJobsEnded { .. }

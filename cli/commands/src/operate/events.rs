@@ -106,7 +106,7 @@ fn audit_line(entry: &AuditEntry) -> String {
 
     let mut line = format!("{} {by}: {}", entry.time, entry.action);
     if !entry.object.is_empty() {
-        line.push_str(&format!(" {}", entry.object));
+        line.push_str(&format!(" {}", entry.machine.as_ref().unwrap_or(&entry.object)));
     }
     if entry.count > 1 {
         line.push_str(&format!(", {} times since {}", entry.count, entry.first));

@@ -60,6 +60,13 @@ pub enum Host {
         #[command(flatten)]
         common: ClientOptions,
     },
+    /// Show a worker's machine, its jobs and its history.
+    Show {
+        /// Name or peer id of the host.
+        host: String,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
     /// Assign no more tasks to a worker, e.g. before its machine is serviced; running tasks finish.
     Drain {
         /// Name or peer id of the host.
@@ -71,6 +78,19 @@ pub enum Host {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
         /// Wait until no task runs there.
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        common: ClientOptions,
+    },
+    /// Drain a worker, reboot its machine once it is idle, and resume it.
+    Reboot {
+        /// Name or peer id of the host.
+        host: String,
+        /// Reason to show in `lote host show`, `lote status` and `sinfo -R`
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Wait until the machine is back.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -218,6 +238,10 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     ),
                 };
                 output::say(common.output, &answer, &text)?;
+            }
+            Host::Show { host, common } => super::host::show(&common, &host).await?,
+            Host::Reboot { host, reason, wait, common } => {
+                super::host::reboot(&common, &host, reason, wait).await?
             }
             Host::Resume { host, common } => {
                 let (.., answer) = maintain(&common, &host, &Maintenance::default()).await?;
@@ -471,7 +495,7 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
 }
 
 /// How much of a machine's processors, memory and disk is in use.
-fn in_use(load: Option<&Load>) -> [String; 3] {
+pub(super) fn in_use(load: Option<&Load>) -> [String; 3] {
     let parts = load.map(Load::percents).unwrap_or_default();
     parts.map(|part| part.map_or_else(|| "-".to_owned(), |percent| format!("{percent} %")))
 }

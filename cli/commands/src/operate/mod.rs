@@ -3,6 +3,7 @@
 pub mod access;
 pub mod account;
 pub mod events;
+mod host;
 pub mod inspect;
 pub mod limit;
 pub mod members;

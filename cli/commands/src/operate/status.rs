@@ -54,18 +54,12 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             json["account"] = json!(client.account);
             lote_client::options::show(&json)?;
         }
-        Output::Text if check => println!("{}", health(&status)),
+        Output::Text if check => println!("{}", status.health.line()),
         Output::Text if wait => println!("the next coordinator can be stopped or replaced"),
         Output::Text => print(&client, &status),
     }
     let is_wrong = check && status.health.is_good == Some(false);
     Ok(if is_wrong { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-}
-
-/// Summarises the cluster's health in one line.
-fn health(status: &Status) -> String {
-    let problems = &status.health.problems;
-    if problems.is_empty() { "OK".to_owned() } else { format!("DEGRADED: {}", problems.join("; ")) }
 }
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
@@ -125,7 +119,7 @@ async fn gather(data_dir: &Path) -> anyhow::Result<Answer> {
 }
 
 fn print(client: &Client, status: &Status) {
-    println!("{}\n", health(status));
+    println!("{}\n", status.health.line());
     println!("batch    {}", one_line(&client.batch_endpoint));
     println!("blob     {}", one_line(&client.blob_endpoint));
     println!("account  {}", one_line(&client.account));
@@ -136,6 +130,8 @@ fn print(client: &Client, status: &Status) {
         or_dash(replica.applied_index),
         or_dash(replica.last_log_index)
     );
+    let backup = status.last_backup.as_deref().map(|at| crate::times::ago(&at.into()));
+    println!("backup   {}", backup.as_deref().unwrap_or("none recorded"));
     println!("version  {}", crate::operate::upgrade::sentence(status));
     if let Some(trouble) = &replica.snapshot_trouble {
         println!("         no new snapshot, tried again: {}", one_line(trouble));

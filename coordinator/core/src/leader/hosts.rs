@@ -6,6 +6,7 @@
 use super::Now;
 use super::returning::unheard;
 use crate::scheduling::{Allocation, Allocator, is_any_without_nodes};
+use crate::state::members::reboots::PendingReboot;
 use crate::state::{Action, Cluster, Event, HostState, LeaseTerms, NodeOrder};
 use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey, Timestamp};
 use lote_types::protocol::host::{LeaderMessage, TaskDirectory};
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const LOOK_FOR_GONE_MS: u64 = 60_000;
 /// Interval between checks for idle nodes while some pool has no nodes.
 const LOOK_FOR_IDLE_MS: u64 = 1_000;
+/// Interval between checks for machines that can reboot now.
+const LOOK_FOR_REBOOTS_MS: u64 = 1_000;
 /// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself was frozen.
 const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
 /// Maximum number of directories in one `Clean` message. With one message per directory, deleting a large job would
@@ -78,6 +81,9 @@ pub enum Proposal {
     LeaseSettled {
         revision: u32,
     },
+    RebootDue {
+        host: HostKey,
+    },
     Allocate(Vec<Allocation>),
 }
 
@@ -89,6 +95,7 @@ impl Proposal {
             Proposal::LeaseExpired { host, .. } => vec![Action::LeaseExpired { host: *host }],
             Proposal::LeaseSettled { revision } => vec![Action::LeaseSettled { revision: *revision }],
             Proposal::HostUnknown { host } => vec![Action::HostUnknown { host: *host }],
+            Proposal::RebootDue { host } => vec![Action::HostRebootDue { host: *host }],
             Proposal::Allocate(allocations) => allocations.iter().map(Allocation::action).collect(),
         }
     }
@@ -135,6 +142,7 @@ pub struct Hosts {
     /// Whether proposed allocations still await their answer.
     is_allocating: bool,
     looked_ms: Option<u64>,
+    looked_for_reboots_ms: u64,
     sessions: BTreeMap<HostKey, Session>,
     /// Number of the newest session on which each host sent its `Hello`.
     arrived: BTreeMap<HostKey, u64>,
@@ -165,6 +173,7 @@ impl Hosts {
             allocator: Allocator::default(),
             is_allocating: false,
             looked_ms: None,
+            looked_for_reboots_ms: now.ms,
             sessions: BTreeMap::new(),
             arrived: BTreeMap::new(),
             levels: BTreeMap::new(),
@@ -329,7 +338,33 @@ impl Hosts {
             self.looked_ms = Some(now.ms);
             effects.extend(self.allocate(now, cluster));
         }
+        if now.ms >= self.looked_for_reboots_ms + LOOK_FOR_REBOOTS_MS {
+            self.looked_for_reboots_ms = now.ms;
+            effects.extend(
+                cluster
+                    .pending_reboots()
+                    .filter_map(|(host, reboot)| self.advance_reboot(now, cluster, host, reboot)),
+            );
+        }
         effects
+    }
+
+    /// Issues the order for a machine that has become idle, or repeats the order.
+    fn advance_reboot(
+        &self,
+        now: Now,
+        cluster: &Cluster,
+        host: HostKey,
+        reboot: &PendingReboot,
+    ) -> Option<Effect> {
+        let session = self.sessions.get(&host)?.number;
+        if reboot.is_overdue(now.time) || !cluster.is_ready_to_reboot(host) {
+            return None;
+        }
+        Some(match reboot.order {
+            None => Effect::Propose(Proposal::RebootDue { host }),
+            Some(order) => Effect::Say { session, message: LeaderMessage::RebootMachine(order) },
+        })
     }
 
     /// Handles the result of a proposal; `is_taken` is false if it was not accepted.
@@ -352,6 +387,8 @@ impl Hosts {
             }
             // Do not retry a failed proposal: the only cost is that the next leader waits longer than necessary.
             Proposal::LeaseSettled { .. } => Vec::new(),
+            // A later tick proposes it again if necessary.
+            Proposal::RebootDue { .. } => Vec::new(),
             Proposal::HostLost { host, .. } => {
                 self.losing.remove(host);
                 // Remove the lease only if it is still expired: the host may have reconnected by now.

@@ -1,7 +1,8 @@
 //! Translates messages from hosts into commands or replies.
 
+use crate::state::members::history::REPORTED_NAME_MAX;
 use crate::state::{Action, Cluster, ClusterVersion, keys};
-use lote_types::model::{AccountId, AttemptFacts, HookReport, HostKey, NodeKey};
+use lote_types::model::{AccountId, AttemptFacts, BootReport, HookReport, HostKey, NodeKey, Timestamp};
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
@@ -38,6 +39,7 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
     let (node, actions) = match if knows_faults { message } else { message.without_causes() } {
         HostMessage::Failed { reason } => return for_cluster(lasting_drain(cluster, host, &reason)),
         HostMessage::Hook(report) => return for_cluster(of_hook(cluster, host, report)),
+        HostMessage::Boot(report) => return for_cluster(of_boot(cluster, host, report)),
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
         HostMessage::Condition(condition) => {
             let is_news = cluster.host_condition(host) != Some(&condition);
@@ -162,6 +164,18 @@ fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<A
         *reason = one_line(reason);
     }
     cluster.is_news(host, &report).then_some(Action::HostHook { host, report })
+}
+
+fn of_boot(cluster: &Cluster, host: HostKey, mut report: BootReport) -> Option<Action> {
+    match &mut report {
+        BootReport::Running(boot) => {
+            boot.kernel = printable(&boot.kernel, REPORTED_NAME_MAX);
+            boot.since = boot.since.min(Timestamp::MAX);
+        }
+        BootReport::RebootFailed { reason, .. } => *reason = one_line(reason),
+    }
+    let is_wanted = cluster.version() >= ClusterVersion::V12 && cluster.is_boot_news(host, &report);
+    is_wanted.then_some(Action::HostBoot { host, report })
 }
 
 #[cfg(test)]

@@ -17,8 +17,10 @@ use super::jobs::failures::Failures;
 use super::jobs::following::Followers;
 use super::jobs::unfit_hosts::UnfitHosts;
 use super::members::Membership;
+use super::members::history::History;
 use super::members::hook_faults::HookFaults;
 use super::members::lease::LeaseSetting;
+use super::members::reboots::{BootRecord, PendingReboot};
 use super::people::Person;
 use super::people::ledger::TaskRunTimes;
 use super::people::recent::TurnRules;
@@ -61,6 +63,8 @@ pub enum Event {
     PoolChanged(PoolKey),
     PoolRemoved(PoolKey),
     HostsChanged,
+    /// The host was drained because of a fault.
+    HostFailed(HostKey),
     /// The pool may have tasks to dispatch now, because tasks became ready or slots became free.
     Dispatch(PoolKey),
     JobChanged(JobKey),
@@ -172,6 +176,8 @@ pub struct Cluster {
     pub(super) nodes: Numbered<NodeKey, Node>,
     /// The latest [`super::pools::nodes::DEPARTED_MAX`] removed nodes.
     pub(super) departed: BTreeMap<NodeKey, DepartedNode>,
+    /// The hosts of those that were removed since cluster version 12.
+    pub(super) departed_hosts: BTreeMap<NodeKey, HostKey>,
     /// Jobs are boxed to save memory: with ascending keys, the B-tree's nodes stay half empty.
     pub(super) jobs: BTreeMap<JobKey, Box<Job>>,
     pub(super) element_numbers: ElementNumbers,
@@ -219,6 +225,10 @@ pub struct Cluster {
     pub(super) restarts: BTreeMap<TaskKey, Restarts>,
     pub(super) unfit_hosts: BTreeMap<JobKey, UnfitHosts>,
     pub(super) hook_faults: BTreeMap<HostKey, HookFaults>,
+    pub(super) host_histories: BTreeMap<HostKey, History>,
+    pub(super) boots: BTreeMap<HostKey, BootRecord>,
+    pub(super) reboots: BTreeMap<HostKey, PendingReboot>,
+    pub(super) last_backup: Option<Timestamp>,
     /// An index of the jobs whose start conditions have a `cluster_hold`.
     pub(super) cluster_holds: BTreeSet<JobKey>,
     /// The host lease that an operator has set; `None` while the cluster still uses its initial lease length.
@@ -411,6 +421,10 @@ impl Cluster {
             Action::LeaseSettled { revision } => self.settle_lease(step, *revision),
             Action::HostFailed { host, reason } => self.drain_failed_host(step, *host, reason),
             Action::HostHook { host, report } => self.hear_hook(step, *host, report),
+            Action::HostBoot { host, report } => self.hear_boot(step, *host, report),
+            Action::HostReboot { peer, reason } => self.request_reboot(step, peer, reason.as_deref()),
+            Action::HostRebootDue { host } => self.issue_reboot(step, *host),
+            Action::BackupTaken => self.note_backup(step),
             Action::RestoredJobs { jobs, are_held } => self.hold_restored(step, jobs, *are_held),
             Action::PoolSpread { pool } => self.spread_pool(step, pool),
             Action::PoolMachines { pool } => self.follow_machines(step, *pool),

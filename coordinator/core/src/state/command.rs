@@ -628,6 +628,20 @@ pub enum Action {
         node: NodeKey,
         report: IdleReport,
     },
+    HostBoot {
+        host: HostKey,
+        report: lote_types::model::BootReport,
+    },
+    /// Drains a worker, so that its machine reboots once it is idle.
+    HostReboot {
+        peer: String,
+        reason: Option<String>,
+    },
+    /// The machine is idle, so its worker may be told to reboot it.
+    HostRebootDue {
+        host: HostKey,
+    },
+    BackupTaken,
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {

@@ -182,6 +182,15 @@ impl Cluster {
         if !self.hook_faults.is_empty() || !self.cluster_holds.is_empty() {
             sink.add((&self.hook_faults, &self.cluster_holds));
         }
+        if self.version() >= super::ClusterVersion::V12 {
+            sink.add((
+                &self.host_histories,
+                &self.boots,
+                &self.reboots,
+                &self.departed_hosts,
+                self.last_backup,
+            ));
+        }
         if self.correction != Default::default() {
             sink.add(self.correction);
         }

@@ -122,6 +122,12 @@ pub enum Table {
     Idle = 86,
     /// When a job's holds, dependencies and begin time had ended.
     Eligible = 87,
+    HostHistory = 90,
+    HostBoot = 91,
+    PendingReboot = 92,
+    /// The host of a removed node.
+    DepartedHost = 93,
+    LastBackup = 94,
     // This table and the next six hold rows in the format of older releases. They are written only below cluster version 10 (`versions`).
     PoolCold = 4,
     JobCold = 7,
@@ -135,7 +141,7 @@ pub enum Table {
 }
 
 impl Table {
-    pub const ALL: [Table; 67] = [
+    pub const ALL: [Table; 72] = [
         Table::Meta,
         Table::Account,
         Table::Host,
@@ -202,6 +208,11 @@ impl Table {
         Table::Division,
         Table::Idle,
         Table::Eligible,
+        Table::HostHistory,
+        Table::HostBoot,
+        Table::PendingReboot,
+        Table::DepartedHost,
+        Table::LastBackup,
         Table::Applied,
     ];
 
@@ -392,6 +403,26 @@ pub fn idle(account: AccountId, task: TaskKey) -> RowKey {
 
 pub fn eligible(account: AccountId, job: JobKey) -> RowKey {
     key(account, Table::Eligible, &job.0.to_be_bytes())
+}
+
+pub fn host_history(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::HostHistory, &host.0.to_be_bytes())
+}
+
+pub fn host_boot(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::HostBoot, &host.0.to_be_bytes())
+}
+
+pub fn reboot(host: HostKey) -> RowKey {
+    key(CLUSTER, Table::PendingReboot, &host.0.to_be_bytes())
+}
+
+pub fn departed_host(node: NodeKey) -> RowKey {
+    key(CLUSTER, Table::DepartedHost, &node.0.to_be_bytes())
+}
+
+pub fn last_backup() -> RowKey {
+    key(CLUSTER, Table::LastBackup, &[])
 }
 
 pub fn hook_faults(host: HostKey) -> RowKey {

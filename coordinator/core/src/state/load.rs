@@ -175,6 +175,7 @@ impl Cluster {
         match table {
             Table::Meta => self.read_meta_row(row, pools)?,
             Table::Clock => self.correction = row.decode()?,
+            Table::LastBackup => self.last_backup = Some(row.decode()?),
             Table::Lease => self.lease = Some(row.decode()?),
             Table::Membership => {
                 if !self.upgrade.load(rest, value).map_err(|why| row.error(why))? {
@@ -219,6 +220,10 @@ impl Cluster {
             Table::HostLoad => row.host(self)?.load = Some(row.decode()?),
             Table::HostCondition => row.host(self)?.condition = Some(row.decode()?),
             Table::PlannedDrain => self.load_planned_drain(HostKey(row.number()?), row.decode()?)?,
+            Table::HostHistory => _ = self.host_histories.insert(HostKey(row.number()?), row.decode()?),
+            Table::HostBoot => _ = self.boots.insert(HostKey(row.number()?), row.decode()?),
+            Table::PendingReboot => _ = self.reboots.insert(HostKey(row.number()?), row.decode()?),
+            Table::DepartedHost => _ = self.departed_hosts.insert(NodeKey(row.number()?), row.decode()?),
             Table::HookFaults => _ = self.hook_faults.insert(HostKey(row.number()?), row.decode()?),
 
             Table::Pool => pools.records.push(Pool::new(row.decode_with_spec()?)),

@@ -6,10 +6,12 @@
 
 pub(super) mod admission;
 pub(super) mod draining;
+pub mod history;
 pub(super) mod hook_faults;
 pub(super) mod lease;
 pub(super) mod leaving;
 pub(super) mod planned_drain;
+pub mod reboots;
 mod trust;
 
 use self::draining::Draining;
@@ -411,6 +413,9 @@ impl Cluster {
     pub(super) fn forget_member(&mut self, step: &mut Step, peer: &str) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
         self.distrust(step, peer);
+        if let Some(host) = self.peers.get(peer).copied() {
+            self.note_host_event(step, host, history::HostEvent::Removed);
+        }
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }

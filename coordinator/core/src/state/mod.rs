@@ -13,6 +13,7 @@
 //! read-only queries, [`invariants`] for the conditions that always hold.
 
 mod accounts;
+mod backups;
 mod batch;
 pub mod blobs;
 mod clock;

@@ -134,6 +134,11 @@ impl Cluster {
         self.departed.get(&key)
     }
 
+    /// The host of a node, also of a removed node.
+    pub fn host_of_node(&self, key: NodeKey) -> Option<&HostRecord> {
+        self.host(*self.node(key).map(|node| &node.host).or_else(|| self.departed_hosts.get(&key))?)
+    }
+
     pub fn node_load(&self, key: NodeKey) -> NodeLoad {
         self.nodes.get(key).map(|node| node.load).unwrap_or_default()
     }

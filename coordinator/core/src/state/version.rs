@@ -256,11 +256,17 @@ impl Action {
         let has_process = |tasks: &[TaskAdd]| tasks.iter().any(|task| task.spec.process.is_some());
         match self {
             Action::HostHook { .. }
+            | Action::HostBoot { .. }
+            | Action::HostReboot { .. }
+            | Action::HostRebootDue { .. }
+            | Action::BackupTaken
             | Action::RestoredJobs { .. }
             | Action::AssignParts { .. }
             | Action::IdleReport { .. } => ClusterVersion::V12,
             Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
-            Action::JobPatch { patch, .. } if patch.may_idle.is_some() => ClusterVersion::V12,
+            Action::JobPatch { patch, .. } if patch.may_idle.is_some() || patch.faults.is_some() => {
+                ClusterVersion::V12
+            }
             Action::JobAdd { spec } if needs_12(spec) => ClusterVersion::V12,
             Action::JobsMake { jobs } if jobs.iter().any(|job| needs_12(&job.spec)) => ClusterVersion::V12,
             Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,

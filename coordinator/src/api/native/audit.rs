@@ -67,7 +67,7 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry
                 || (is_of_jobs(noted) && engine.read(owns) == Some(true))
         }
     };
-    entries.filter(of_job).filter(concerns).take(most).map(|noted| shown(&noted)).collect()
+    entries.filter(of_job).filter(concerns).take(most).map(|noted| shown(engine, &noted)).collect()
 }
 
 /// Whether the audit entry is about a job or a comma-separated list of jobs.
@@ -75,7 +75,7 @@ fn is_of_jobs(noted: &Noted) -> bool {
     noted.deed.action.ends_with(" job") || noted.deed.action.ends_with(" tasks")
 }
 
-fn shown(noted: &Noted) -> AuditEntry {
+fn shown(engine: &Engine, noted: &Noted) -> AuditEntry {
     let (kind, by) = match &noted.deed.agent {
         Agent::Key => (AgentKind::Key, None),
         Agent::Person(name) => (AgentKind::Person, Some(name)),
@@ -90,5 +90,15 @@ fn shown(noted: &Noted) -> AuditEntry {
         by: by.map(ToString::to_string),
         action: noted.deed.action.clone(),
         object: noted.deed.object.clone(),
+        machine: engine.read(|cluster| machine_name(cluster, noted)),
     }
+}
+
+fn machine_name(cluster: &Cluster, noted: &Noted) -> Option<String> {
+    if !noted.deed.action.ends_with(" machine") {
+        return None;
+    }
+    let peer = &noted.deed.object;
+    let of_host = cluster.host_by_peer(peer).map(|host| &host.name);
+    of_host.or_else(|| Some(&cluster.member(peer)?.name)).cloned()
 }

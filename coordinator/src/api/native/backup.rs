@@ -4,13 +4,16 @@
 //! manifest is proposed, and no coordinator collects garbage while a backup is fetching. The client can verify all data: the snapshot ends
 //! with a hash, and a chunk's name is derived from its content.
 
+use super::members::{Admin, change};
 use super::status::StatusSources;
-use crate::api::batch::{For, Pages};
+use crate::api::batch::{For, Pages, SignedJson};
 use crate::data::upkeep::Upkeep;
 use crate::replication::recover::newest_snapshot;
+use crate::state::{Action, ClusterVersion};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
+use lote_api::status::BACKUP_TAKEN_PATH;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use std::io::Read;
 use std::path::PathBuf;
@@ -39,12 +42,21 @@ pub fn service(config: &mut web::ServiceConfig, sources: Sources) {
     config
         .app_data(web::Data::new(sources))
         .page(For::Operator, Method::GET, "/lote/backup/snapshot", snapshot)
+        .page(For::Operator, Method::POST, BACKUP_TAKEN_PATH, taken)
         .page(For::Operator, Method::GET, "/lote/backup/chunks/{id}", chunk);
 }
 
 fn failed(why: impl std::fmt::Display) -> HttpResponse {
     let body = serde_json::json!({ "code": "BackupFailed", "message": { "value": why.to_string() } });
     HttpResponse::ServiceUnavailable().json(body)
+}
+
+/// Records a complete backup, and answers whether the cluster's version can do so.
+async fn taken(_: SignedJson<serde_json::Value>, admin: web::Data<Admin>) -> HttpResponse {
+    if admin.engine.version() < ClusterVersion::V12 {
+        return HttpResponse::Ok().json(false);
+    }
+    change(&admin, Action::BackupTaken, || true).await
 }
 
 /// Streams a snapshot that contains every write acknowledged before the call.

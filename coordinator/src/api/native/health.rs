@@ -136,6 +136,8 @@ struct Facts {
     full: Vec<String>,
     /// Names of the workers that do not answer, and are not lost yet.
     awaited: Vec<String>,
+    /// Names of the workers that have not returned from a reboot in time.
+    not_rebooted: Vec<String>,
     /// Names of the workers that were drained because they failed, with the reasons.
     failed: Vec<(String, String)>,
     /// Names of the workers that fail to start tasks which other workers can start, each with one such job and, for operators, the reason.
@@ -270,6 +272,10 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let (names, verb) = (facts.awaited.join(", "), if facts.awaited.len() == 1 { "does" } else { "do" });
         tell(Kind::LostWorker, false, format!("worker {names} {verb} not answer; tasks may still run there"));
     }
+    for name in &facts.not_rebooted {
+        let text = format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
+        tell(Kind::LostWorker, false, text);
+    }
     for (name, reason) in &facts.failed {
         let text =
             format!("worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)");
@@ -399,6 +405,11 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
             full: members()
                 .filter(|host| cluster.full_since(host).is_some())
                 .map(|host| host.name.clone())
+                .collect(),
+            not_rebooted: cluster
+                .pending_reboots()
+                .filter(|(_, reboot)| reboot.is_overdue(now))
+                .filter_map(|(host, _)| Some(cluster.host(host)?.name.clone()))
                 .collect(),
             failed: drained.collect(),
             unfit: unfit.collect(),

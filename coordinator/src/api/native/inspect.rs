@@ -123,10 +123,9 @@ pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
     here.or_else(|| cluster.departed_node(key).map(|node| node.id.clone())).unwrap_or_else(|| key.to_string())
 }
 
-/// The name of a node's machine, or the node's own name if the node is gone.
+/// The name of a node's machine, or the node's own name if the machine is not known.
 pub fn machine_name(cluster: &Cluster, node: NodeKey) -> String {
-    let host = cluster.node(node).and_then(|node| cluster.host(node.host));
-    host.map_or_else(|| node_name(cluster, node), |host| host.name.clone())
+    cluster.host_of_node(node).map_or_else(|| node_name(cluster, node), |host| host.name.clone())
 }
 
 fn said(error: &ResizeError) -> String {
@@ -423,9 +422,17 @@ async fn node(
     }
 }
 
+/// The pool's node on the worker of this name, if the pool has exactly one there.
+fn only_node_on<'a>(cluster: &'a Cluster, pool: PoolKey, worker: &str) -> Option<&'a NodeRecord> {
+    let hosts = cluster.hosts().filter(|host| host.name == worker);
+    let mut nodes = hosts.flat_map(|host| cluster.nodes_on_host(host.key)).filter(|node| node.pool == pool);
+    let first = nodes.next();
+    if nodes.next().is_some() { None } else { first }
+}
+
 pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<NodeDetails> {
     let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
-    let node = cluster.node_by_id(pool.key, name)?;
+    let node = cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
     let host = cluster.host(node.host);
     let held = cluster.attempts_on(node.key).take(HELD_MAX).filter_map(|held| {
         let subtask = cluster.subtask(held.attempt.task);

@@ -8,7 +8,7 @@ use crate::state::{Action, Cluster, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::labels::{Label, path, script_path};
-use lote_shared::model::{AccountId, is_qos_among};
+use lote_shared::model::{AccountId, FaultRules, is_qos_among};
 use lote_shared::spec::slurm::{Order, priority_of_nice};
 use lote_shared::spec::{JobPatch, JobSpec};
 use std::borrow::Cow;
@@ -86,6 +86,10 @@ fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
         Label::Nice(nice) => {
             order.rare.get_or_insert_default().nice = nice;
             priority = Some(priority_of_nice(nice));
+        }
+        Label::Requeue(may_requeue) => {
+            let faults = FaultRules { runs_once: !may_requeue, ..spec.faults };
+            return Ok(Some(JobPatch { faults: Some(faults), ..JobPatch::default() }));
         }
         Label::MemoryPerNode(_)
         | Label::MemoryPerCpu(_)

@@ -75,12 +75,12 @@ pub struct NewToken {
 }
 
 /// An error response in the Azure Batch API's format, which our client parses.
-fn refuse(status: StatusCode, code: &str, message: &str) -> HttpResponse {
+pub(super) fn refuse(status: StatusCode, code: &str, message: &str) -> HttpResponse {
     HttpResponse::build(status)
         .json(json!({ "code": code, "message": { "lang": "en-US", "value": message } }))
 }
 
-fn unavailable(error: &Unavailable) -> HttpResponse {
+pub(super) fn unavailable(error: &Unavailable) -> HttpResponse {
     refuse(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", &error.to_string())
 }
 
@@ -117,6 +117,7 @@ fn refused(refusal: &Refusal) -> HttpResponse {
         }
         RefusalCode::Membership(code) => (StatusCode::CONFLICT, format!("{code:?}")),
         RefusalCode::InvalidPropertyValue => (StatusCode::BAD_REQUEST, "InvalidPropertyValue".to_owned()),
+        code @ RefusalCode::OperationInvalidForCurrentState => (StatusCode::CONFLICT, format!("{code:?}")),
         code => (StatusCode::INTERNAL_SERVER_ERROR, format!("{code:?}")),
     };
     refuse(status, &code, &refusal.detail)
@@ -233,7 +234,7 @@ async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpR
     }
 }
 
-fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
+pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
     let (room, sharing) = (room(cluster), sharing_hosts(cluster));
     let forecast = Forecast::of(cluster, clock::wall());
     let shown = cluster.members().map(|member| {

@@ -1,5 +1,7 @@
 //! The Prometheus metrics (`docs/monitoring.md`).
 
+mod lab;
+
 use super::health::{self, Kind};
 use super::status::{self, StatusSources};
 use crate::api::batch::lookup;
@@ -197,7 +199,8 @@ impl Metrics {
         }
 
         let mut out = String::new();
-        text::encode(&mut out, &self.registry)?;
+        text::encode_registry(&mut out, &self.registry)?;
+        text::encode(&mut out, &engine.read(|cluster| lab::gauges(cluster, crate::clock::wall())))?;
         Ok(out)
     }
 }
@@ -254,8 +257,10 @@ mod tests {
         }
         drop(metrics.problems_by_kind.get_or_create(&ProblemLabels { kind: "full_disk" }));
         drop(metrics.coordinators.get_or_create(&AnswerLabels { answers: String::new() }));
+        drop(metrics.loads.get_or_create(&LoadLabels { host: 1, resource: "cpu" }));
         let mut text = String::new();
         text::encode(&mut text, &metrics.registry).unwrap();
+        text += &lab::tests::sample();
         let names: Vec<&str> =
             text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
         // Queries name a counter with the suffix `_total`.

@@ -10,6 +10,7 @@ pub mod failures;
 pub mod folders;
 pub mod following;
 pub mod health;
+pub mod hosts;
 pub mod identity;
 pub mod inspect;
 pub mod jobs;

@@ -127,6 +127,10 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
             .iter()
             .any(|(name, _)| name == lote_shared::spec::slurm::mail::LABEL),
         labels: host.capacity.said().collect(),
+        load: cluster.machine_load(key).map(Into::into),
+        kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),
+        booted: cluster.boot_of(key).map(|record| record.boot.since.0),
+        reboot: super::hosts::reboot_phase(cluster, key),
         outage: outage(cluster, host)
             .map(|(since, reason)| Outage { since: since.0, reason: reason.to_owned() }),
     })

@@ -144,6 +144,7 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
         cores: resources.cores,
         memory_mib: resources.memory_mib,
         gpus: resources.gpus,
+        gpu_type: request.and_then(|request| request.gpu_type.clone()),
         time_limit_ms: super::overview::time_limit_ms(cluster, job),
         limits: request.map(|request| request.limits.clone()).unwrap_or_default(),
         starts_at: cluster.start_conditions(job).not_before.map(|at| at.0),

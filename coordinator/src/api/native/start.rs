@@ -6,7 +6,7 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::restored;
-use crate::state::{Action, ClusterVersion, Condition, JobRecord};
+use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::{RELEASE_RESTORED_PATH, ReleasedJobs};
@@ -57,7 +57,7 @@ pub(crate) async fn change(
     job: &str,
     change: StartChange,
 ) -> Result<StartConditions, Error> {
-    let (job, before, others) = api.engine.read(|cluster| {
+    let (job, before, others, releases) = api.engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
         let run = cluster.current_run(job);
         // A resumed job can have several open runs. Release only held runs: releasing any other run would remove its dependencies.
@@ -69,10 +69,16 @@ pub(crate) async fn change(
         };
         let others: Vec<JobId> =
             cluster.runs(job.key).filter(is_meant).map(|other| other.id.clone()).collect();
-        Ok::<_, Error>((run.id.clone(), cluster.start_conditions(run).into_owned(), others))
+        Ok::<_, Error>((
+            run.id.clone(),
+            cluster.start_conditions(run).into_owned(),
+            others,
+            releases_by_run(cluster, job, &change),
+        ))
     })?;
     let version = api.engine.version();
     let actions = match version >= ClusterVersion::V11 {
+        true if let Some(releases) = releases => releases,
         true => others.into_iter().chain([job]).map(|job| Action::JobStart { job, change: change.clone() }).collect(),
         false => in_released_form(api, account, &job, &before, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
@@ -84,6 +90,26 @@ pub(crate) async fn change(
         api.engine.propose(account, action).await??;
     }
     Ok(before)
+}
+
+/// Divides a release among the open runs of a job, because each `scontrol requeuehold` of ended tasks adds a held run. Returns `None` if
+/// the change concerns only the current run.
+fn releases_by_run(cluster: &Cluster, job: &JobRecord, change: &StartChange) -> Option<Vec<Action>> {
+    let StartChange::Release(tasks) = change else { return None };
+    let open: Vec<_> = cluster.runs(job.key).filter(|run| run.takes_tasks().is_ok()).collect();
+    if open.len() < 2 {
+        return None;
+    }
+
+    let mut releases = Vec::new();
+    for run in open {
+        let own: Vec<_> =
+            tasks.iter().filter(|task| cluster.task_by_id(run.key, task).is_some()).cloned().collect();
+        if tasks.is_empty() || !own.is_empty() {
+            releases.push(Action::JobStart { job: run.id.clone(), change: StartChange::Release(own) });
+        }
+    }
+    (!releases.is_empty()).then_some(releases)
 }
 
 /// Expresses a change in the log commands of cluster versions below 11, where a job has one condition at a time; `None` if impossible.

@@ -115,6 +115,7 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
         pools,
         jobs,
         notes: Vec::new(),
+        last_backup: watch.engine.read(Cluster::last_backup).map(|at| at.to_string()),
     }
 }
 

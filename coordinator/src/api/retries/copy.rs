@@ -13,7 +13,7 @@ use lote_shared::model::{
     TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
 use lote_shared::spec::folder::Snapshot;
-use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
+use lote_shared::spec::{Hold, IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -46,6 +46,9 @@ impl<'a> Copier<'a> {
             ..(*self.old.spec).clone()
         };
         spec.others.set("enableAt", Value::Null);
+        if request.is_held {
+            spec.start.get_or_insert_default().hold = Hold::of_job(true);
+        }
 
         let labels = needs::labels(&request.needs, &spec);
         if let Some(patch) =

@@ -4,6 +4,7 @@
 //! send these types with bincode, so their fields must not change: copy a type to [`crate::versions`] before you change it.
 
 pub mod application;
+mod boot;
 pub mod catalogue;
 mod choice;
 pub mod container;
@@ -36,6 +37,7 @@ mod user;
 mod warning;
 
 pub use application::{PackageReference, package_directory};
+pub use boot::{BootReport, KernelBootId, MachineBoot, REBOOT_PROTOCOL, REBOOT_WITHIN_MS, RebootOrder};
 pub use choice::HostChoice;
 pub use container::{
     CONTAINERS_LABEL, Container, ContainerSettings, Mount, MountSource, NO_RUNTIME, Registry,

@@ -7,9 +7,9 @@
 use super::members::Member;
 use super::session::Resume;
 use crate::model::{
-    AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, EnvironmentSetting, Grant, HookReport,
-    HostCapacity, HostCondition, HostKey, IdleQuestion, IdleReport, MachineLoad, NodeError, NodeKey,
-    StartTaskInfo, TaskKey, Timestamp,
+    AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting, Grant,
+    HookReport, HostCapacity, HostCondition, HostKey, IdleQuestion, IdleReport, MachineLoad, NodeError,
+    NodeKey, RebootOrder, StartTaskInfo, TaskKey, Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -210,6 +210,8 @@ pub enum LeaderMessage {
     SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
     /// Look again at an attempt that was reported as idle, and answer with [`HostMessage::Idle`]. Since protocol 12.
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
+    /// Reboot the machine, which is drained and idle. Since protocol 12.
+    RebootMachine(RebootOrder),
 }
 
 impl LeaderMessage {
@@ -228,7 +230,10 @@ impl LeaderMessage {
             | LeaderMessage::ConfirmIdle { node, .. }
             | LeaderMessage::Forget { node, .. } => Some(*node),
             LeaderMessage::Reboot { grant, .. } => Some(grant.node),
-            LeaderMessage::Grant(_) | LeaderMessage::Members { .. } | LeaderMessage::Trust(_) => None,
+            LeaderMessage::Grant(_)
+            | LeaderMessage::Members { .. }
+            | LeaderMessage::Trust(_)
+            | LeaderMessage::RebootMachine(_) => None,
         }
     }
 }
@@ -303,6 +308,8 @@ pub enum HostMessage {
     Hook(HookReport),
     /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it. Since protocol 12.
     Idle { node: NodeKey, report: IdleReport },
+    /// The machine's boot, sent after the [`Welcome`] message and once a minute; or a failed reboot. Since protocol 12.
+    Boot(BootReport),
 }
 
 impl HostMessage {

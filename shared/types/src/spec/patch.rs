@@ -3,7 +3,7 @@
 use super::slurm::Order;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
-    AllTasksAction, Demand, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others,
+    AllTasksAction, Demand, FaultRules, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others,
     PackageReference, PoolId, PoolRules, Recurrence,
 };
 use serde::de::DeserializeOwned;
@@ -92,6 +92,9 @@ pub struct JobPatch {
     /// Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_idle: Option<bool>,
+    /// Since cluster version 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub faults: Option<FaultRules>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub constraints: Option<JobConstraints>,
     #[serde(default, skip_serializing_if = "is_default")]

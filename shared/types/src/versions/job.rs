@@ -263,6 +263,7 @@ impl JobPatch {
     pub fn join(self, auto_pool: Option<AutoPool>) -> spec::JobPatch {
         spec::JobPatch {
             may_idle: None,
+            faults: None,
             priority: self.priority,
             max_parallel_tasks: self.max_parallel_tasks,
             allow_task_preemption: self.allow_task_preemption,

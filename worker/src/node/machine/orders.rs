@@ -34,7 +34,9 @@ impl NodeMachine {
             LeaderMessage::JobsEnded { jobs, .. } => self.on_jobs_ended(now, jobs, Vec::new()),
             LeaderMessage::SlurmJobsEnded { jobs, of_slurm, .. } => self.on_jobs_ended(now, jobs, of_slurm),
             // The host handles the messages that are not for a node.
-            LeaderMessage::Members { .. } | LeaderMessage::Trust(_) => Vec::new(),
+            LeaderMessage::Members { .. } | LeaderMessage::Trust(_) | LeaderMessage::RebootMachine(_) => {
+                Vec::new()
+            }
         }
     }
 

@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Looks up a worker by peer id.
-    fn worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
+    pub(super) fn worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
         let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
         if member.role != MemberRole::Worker {
@@ -92,6 +92,7 @@ impl Cluster {
 
     /// Removes all nodes from a host. Their pools create replacements on other hosts.
     fn drain(&mut self, step: &mut Step, key: HostKey, aim: Aim) {
+        self.take_reboot(step, key);
         self.forget_hook_faults(step, key);
         let draining = Draining { since: step.now, aim };
         step.put(keys::draining(key), &draining);
@@ -145,6 +146,7 @@ impl Cluster {
     }
 
     pub(in crate::state) fn forget_draining(&mut self, step: &mut Step, host: HostKey) {
+        self.take_reboot(step, host);
         if self.membership.draining.remove(&host).is_some() {
             step.delete(keys::draining(host));
         }

@@ -61,6 +61,10 @@ impl Cluster {
         self.hook_faults.get(&host)?.prolog.as_ref()
     }
 
+    pub(super) fn displaced_plan(&self, host: HostKey) -> Option<&PlannedDrain> {
+        self.hook_faults.get(&host)?.displaced_plan.as_ref()
+    }
+
     /// Whether a hook's report would change anything.
     pub fn is_news(&self, host: HostKey, report: &HookReport) -> bool {
         let is_unhealthy = self.hook_faults.get(&host).is_some_and(|faults| faults.health.is_some());
@@ -173,10 +177,7 @@ impl Cluster {
                 self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, &reason)));
             }
             None => {
-                let plan = faults
-                    .displaced_plan
-                    .take()
-                    .map(|plan| PlannedDrain { has_begun: plan.at <= step.now, ..plan });
+                let plan = faults.displaced_plan.take().map(|plan| plan.as_of(step.now));
                 self.replace_drain(step, host, plan);
                 for node in std::mem::take(&mut faults.disabled_nodes) {
                     // Ignore the refusal for a node that has left or is still disabled.
@@ -194,7 +195,7 @@ impl Cluster {
         }
     }
 
-    fn replace_drain(&mut self, step: &mut Step, host: HostKey, drain: Option<PlannedDrain>) {
+    pub(super) fn replace_drain(&mut self, step: &mut Step, host: HostKey, drain: Option<PlannedDrain>) {
         let Some(peer) = self.host(host).map(|host| host.peer.clone()) else { return };
         if self.maintain_host(step, &peer, drain.as_ref().is_some_and(|drain| drain.has_begun)).is_ok() {
             self.set_drain(step, host, drain);

@@ -1,6 +1,8 @@
 //! The time and reason of each host's drain. Before a planned drain, the planner starts a task on the host only if the task's time limit
 //! ends before the drain begins.
 
+use super::history::HostEvent;
+use super::reboots::PendingReboot;
 use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::index::Deadline;
 use crate::state::keys;
@@ -30,6 +32,11 @@ impl PlannedDrain {
         let reason = printable(reason, REASON_MAX);
         PlannedDrain { at: now, reason, has_begun: true, is_fault: true }
     }
+
+    /// A drain that was set aside, as it applies at this time.
+    pub(super) fn as_of(self, now: Timestamp) -> PlannedDrain {
+        PlannedDrain { has_begun: self.at <= now, ..self }
+    }
 }
 
 impl Cluster {
@@ -52,19 +59,20 @@ impl Cluster {
         let reason = if reason.is_empty() { NO_REASON } else { reason };
         // A host whose drain is planned for later takes tasks until then.
         let has_begun = at <= step.now;
+        let drain =
+            PlannedDrain { at: at.max(step.now), reason: reason.to_owned(), has_begun, is_fault: false };
+        if let Some(host) = self.peers.get(peer).copied()
+            && let Some(reboot) = self.pending_reboot(host)
+        {
+            let reboot = PendingReboot { order: reboot.order, drain_afterwards: Some(drain) };
+            self.store_reboot(step, host, reboot);
+            return Ok(Outcome::Done);
+        }
+
         self.maintain_host(step, peer, has_begun)?;
         let host = self.peers.get(peer).copied().ok_or(RefusalCode::Fenced)?;
         self.forget_hook_faults(step, host);
-        self.set_drain(
-            step,
-            host,
-            Some(PlannedDrain {
-                at: at.max(step.now),
-                reason: reason.to_owned(),
-                has_begun,
-                is_fault: false,
-            }),
-        );
+        self.set_drain(step, host, Some(drain));
         Ok(Outcome::Done)
     }
 
@@ -76,7 +84,11 @@ impl Cluster {
         begins: bool,
     ) -> Reply {
         let host = self.peers.get(peer).copied();
-        let drain = host.and_then(|host| self.planned_drain(host));
+        // The drain for a reboot does not count, because it ends by itself.
+        let drain = host.and_then(|host| match self.pending_reboot(host) {
+            Some(reboot) => reboot.drain_afterwards.as_ref(),
+            None => self.planned_drain(host),
+        });
         if begins && self.version() >= ClusterVersion::V11 && !drain.is_some_and(|drain| drain.has_begun) {
             let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();
             return self.plan_drain(step, peer, step.now, &reason);
@@ -125,6 +137,10 @@ impl Cluster {
             (None, Some(_)) => step.delete(keys::planned_drain(host)),
             (None, None) => return,
         }
+        if drain.as_ref().is_some_and(|drain| drain.is_fault) {
+            step.event(Event::HostFailed(host));
+        }
+        self.note_host_event(step, host, drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain));
         self.enter_drain(host, drain);
         step.event(Event::HostsChanged);
         step.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));

@@ -4,6 +4,7 @@ use crate::state::cluster::{Cluster, Event};
 use crate::state::cursors::NodeWork;
 use crate::state::index::Host;
 use crate::state::keys;
+use crate::state::members::history::HostEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
@@ -45,6 +46,7 @@ impl Cluster {
             joined: known.map_or(step.now, |host| host.record.joined),
             changed: step.now,
         };
+        self.note_arrival(step, &record);
         step.put(keys::host(key), &record);
         self.change_machine(key, &record.capacity);
         self.peers.insert(record.peer.clone(), key);
@@ -92,6 +94,7 @@ impl Cluster {
         if self.move_host(step, key, HostState::Unknown, HostState::Lost).is_err() {
             self.move_host(step, key, HostState::Joined, HostState::Lost)?;
         }
+        self.note_host_event(step, key, HostEvent::Lost);
         for node in self.nodes_of_host(key) {
             self.end_attempts_of(step, node, NodeWork::Lost);
             step.nodes.insert(node);
@@ -130,6 +133,7 @@ impl Cluster {
             step.put(keys::host(key), &host.record);
             let capacity = host.record.capacity.clone();
             self.change_machine(key, &capacity);
+            self.note_host_event(step, key, HostEvent::Offers(self.supplies.has(key)));
             step.dispatch.extend(self.pools.keys().copied());
             step.event(Event::HostsChanged);
         }

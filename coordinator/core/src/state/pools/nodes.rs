@@ -251,11 +251,18 @@ impl Cluster {
             let departed = DepartedNode { pool: pool.record.id.clone(), id: record.id };
             step.put(keys::departed(key), &departed);
             self.departed.insert(key, departed);
+            if step.version >= crate::state::ClusterVersion::V12 {
+                step.put(keys::departed_host(key), &record.host);
+                self.departed_hosts.insert(key, record.host);
+            }
         }
         if self.departed.len() > DEPARTED_MAX
             && let Some((oldest, _)) = self.departed.pop_first()
         {
             step.delete(keys::departed(oldest));
+            if self.departed_hosts.remove(&oldest).is_some() {
+                step.delete(keys::departed_host(oldest));
+            }
         }
         if node.renewal.is_some() {
             step.delete(keys::renewal(key));

@@ -17,6 +17,7 @@ mod nodes;
 mod outputs;
 mod pools;
 mod random;
+mod reboots;
 mod reference;
 mod replay;
 mod schedules;

@@ -83,6 +83,7 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     let (pool, auto_pool) = split(pool_info(&mut job)?);
     Ok(JobPatch {
         may_idle: None,
+        faults: None,
         slurm: None,
         display_name: None,
         request: None,
@@ -106,6 +107,7 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let (pool, auto_pool) = split(Some(pool));
     Ok(JobPatch {
         may_idle: None,
+        faults: None,
         slurm: None,
         display_name: None,
         request: None,

@@ -1,6 +1,5 @@
-//! Runs the command of a hook in a shell.
+//! Runs a hook in a shell: a command from the local settings of a worker or coordinator.
 
-use super::HookJob;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -28,16 +27,16 @@ impl Drop for Shell {
 }
 
 /// Runs a hook's command. The error says how the command failed, and includes its last output line.
-pub(super) async fn run(command: &str, job: Option<&HookJob>, limit: Duration) -> Result<(), String> {
+pub async fn run(command: &str, variables: &[(&str, String)], limit: Duration) -> Result<(), String> {
     let mut tail = Vec::new();
     let tries = async {
-        let status = run_once(command, job, &mut tail).await?;
+        let status = run_once(command, variables, &mut tail).await?;
         if status.signal() != Some(libc::SIGTERM) {
             return Ok(status);
         }
         // A service that stops sends SIGTERM to all its processes, which is no fault of the machine.
         tokio::time::sleep(AFTER_SIGTERM).await;
-        run_once(command, job, &mut tail).await
+        run_once(command, variables, &mut tail).await
     };
     let how = match tokio::time::timeout(limit, tries).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
@@ -55,12 +54,10 @@ pub(super) async fn run(command: &str, job: Option<&HookJob>, limit: Duration) -
     }
 }
 
-async fn run_once(command: &str, job: Option<&HookJob>, tail: &mut Vec<u8>) -> io::Result<ExitStatus> {
+async fn run_once(command: &str, variables: &[(&str, String)], tail: &mut Vec<u8>) -> io::Result<ExitStatus> {
     let mut shell = Command::new("/bin/sh");
     shell.arg("-c").arg(format!("exec 2>&1\n{command}")).current_dir("/").process_group(0);
-    if let Some(job) = job {
-        shell.env("LOTE_JOB_NUMBER", job.number.to_string()).env("LOTE_JOB_OWNER", &job.owner);
-    }
+    shell.envs(variables.iter().cloned());
     let mut shell = Shell(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
 
     let mut reading = std::pin::pin!(read_tail(shell.0.stdout.take(), tail));
@@ -88,8 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_has_its_exit_code_and_last_line() {
-        let job = HookJob { number: 7, owner: "ann".to_owned() };
-        let said = |command| run(command, Some(&job), Duration::from_secs(60));
+        let job = [("LOTE_JOB_NUMBER", "7".to_owned()), ("LOTE_JOB_OWNER", "ann".to_owned())];
+        let said = |command| run(command, &job, Duration::from_secs(60));
         assert_eq!(said("true").await, Ok(()));
         let failure = said("seq 100000; echo $LOTE_JOB_NUMBER $LOTE_JOB_OWNER >&2; exit 3").await;
         assert_eq!(failure.unwrap_err(), "exited with 3: 7 ann");
@@ -99,11 +96,11 @@ mod tests {
     async fn one_sigterm_is_no_failure() {
         let folder = tempfile::tempdir().unwrap();
         let command = format!("if mkdir {}/first; then kill $$; fi", folder.path().display());
-        assert_eq!(run(&command, None, Duration::from_secs(60)).await, Ok(()));
+        assert_eq!(run(&command, &[], Duration::from_secs(60)).await, Ok(()));
     }
 
     #[tokio::test]
     async fn a_command_that_hangs_has_failed() {
-        assert_eq!(run("tail -f /dev/null", None, Duration::ZERO).await.unwrap_err(), "took longer than 0 s");
+        assert_eq!(run("tail -f /dev/null", &[], Duration::ZERO).await.unwrap_err(), "took longer than 0 s");
     }
 }

@@ -1,0 +1,109 @@
+//! What has happened to each worker, for `lote host show`. No rule depends on it. Since cluster version 12.
+
+use super::planned_drain::PlannedDrain;
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::records::{HostRecord, HostState};
+use crate::state::step::Step;
+use crate::state::version::ClusterVersion;
+use lote_types::model::{HostKey, Machine, Resources, Timestamp};
+use lote_types::words::printable;
+use serde::{Deserialize, Serialize};
+use std::collections::VecDeque;
+use std::fmt;
+
+/// How many events of one host are kept.
+pub const HISTORY_MAX: usize = 100;
+/// Maximum length of a name that a worker reports, in characters.
+pub const REPORTED_NAME_MAX: usize = 64;
+
+pub(in crate::state) type History = VecDeque<(Timestamp, HostEvent)>;
+
+/// Variants are encoded by position, so add new variants only at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostEvent {
+    Joined,
+    Lost,
+    Returned,
+    /// The worker came back with a new keeper, and so without tasks.
+    StartedAfresh,
+    Removed,
+    Software(String),
+    Offers(Resources),
+    Trusted(bool),
+    Drain(PlannedDrain),
+    Resumed,
+    RebootIssued,
+    Rebooted {
+        kernel: String,
+        was_requested: bool,
+    },
+}
+
+impl fmt::Display for HostEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HostEvent::Joined => f.write_str("joined the cluster"),
+            HostEvent::Lost => f.write_str("lost: the worker stopped answering"),
+            HostEvent::Returned => f.write_str("answers again"),
+            HostEvent::StartedAfresh => f.write_str("the worker started again, without its earlier tasks"),
+            HostEvent::Removed => f.write_str("removed from the cluster"),
+            HostEvent::Software(software) => write!(f, "runs lote {software}"),
+            HostEvent::Offers(resources) => write!(f, "offers {resources}"),
+            HostEvent::Trusted(true) => f.write_str("trusted: its users may log in"),
+            HostEvent::Trusted(false) => f.write_str("no longer trusted"),
+            HostEvent::Drain(drain) if drain.has_begun => write!(f, "drain: {}", drain.reason),
+            HostEvent::Drain(drain) => write!(f, "drain planned for {}: {}", drain.at, drain.reason),
+            HostEvent::Resumed => f.write_str("resumed"),
+            HostEvent::RebootIssued => f.write_str("idle, and told to reboot"),
+            HostEvent::Rebooted { kernel, was_requested: true } => write!(f, "rebooted into Linux {kernel}"),
+            HostEvent::Rebooted { kernel, was_requested: false } => {
+                write!(f, "rebooted into Linux {kernel}, not by Lote")
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// The host's latest events, oldest first.
+    pub fn host_history(&self, host: HostKey) -> impl Iterator<Item = &(Timestamp, HostEvent)> {
+        self.host_histories.get(&host).into_iter().flatten()
+    }
+
+    pub(in crate::state) fn note_host_event(&mut self, step: &mut Step, host: HostKey, event: HostEvent) {
+        if step.version < ClusterVersion::V12 {
+            return;
+        }
+
+        let history = self.host_histories.entry(host).or_default();
+        if history.len() >= HISTORY_MAX {
+            history.pop_front();
+        }
+        history.push_back((step.now, event));
+        step.put(keys::host_history(host), history);
+    }
+
+    /// Notes how a connecting host differs from its stored record. A mere reconnection, as after a change of leader, is no event.
+    pub(in crate::state) fn note_arrival(&mut self, step: &mut Step, new: &HostRecord) {
+        let known = self.host(new.key);
+        let arrival = match known {
+            None => Some(HostEvent::Joined),
+            Some(known) if known.boot != new.boot => Some(HostEvent::StartedAfresh),
+            Some(known) if known.state == HostState::Lost => Some(HostEvent::Returned),
+            Some(_) => None,
+        };
+
+        let mut events = Vec::from_iter(arrival);
+        if known.is_none_or(|known| known.software != new.software) {
+            events.push(HostEvent::Software(printable(&new.software, REPORTED_NAME_MAX)));
+        }
+        let offer = |host: &HostRecord| Machine::of(&host.capacity).map(|machine| machine.has);
+        if known.and_then(offer) != offer(new) {
+            events.extend(offer(new).map(HostEvent::Offers));
+        }
+
+        for event in events {
+            self.note_host_event(step, new.key, event);
+        }
+    }
+}

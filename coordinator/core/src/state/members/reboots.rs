@@ -1,0 +1,206 @@
+//! Reboots of workers' machines. Since cluster version 12.
+//!
+//! | when | then |
+//! | --- | --- |
+//! | an operator requests a reboot | the host is drained |
+//! | the machine is idle | the leader issues the order, and repeats it to the worker |
+//! | the worker reports another boot | the host is resumed |
+//! | the reboot command fails | the host stays drained, as a fault |
+//! | an operator resumes or removes the host | the request ends |
+//! | an operator drains the host before the reboot ends | that drain applies after the reboot |
+
+use super::history::HostEvent;
+use super::planned_drain::PlannedDrain;
+use super::refuse;
+use crate::state::cluster::Cluster;
+use crate::state::keys;
+use crate::state::records::{HostRecord, HostState};
+use crate::state::reply::{MembershipCode, Outcome, Refusal, RefusalCode, Reply};
+use crate::state::step::Step;
+use lote_types::model::{
+    BootReport, HostKey, MachineBoot, REBOOT_PROTOCOL, REBOOT_WITHIN_MS, RebootOrder, Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+/// A machine's current boot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootRecord {
+    pub boot: MachineBoot,
+    /// How many other boots the worker has reported before.
+    pub reboots: u32,
+}
+
+/// A reboot that was requested and has not happened yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingReboot {
+    /// `None` until the machine is idle.
+    pub order: Option<RebootOrder>,
+    pub(super) drain_afterwards: Option<PlannedDrain>,
+}
+
+impl PendingReboot {
+    pub fn is_overdue(&self, now: Timestamp) -> bool {
+        self.order.is_some_and(|order| now.since_ms(order.issued) > REBOOT_WITHIN_MS)
+    }
+}
+
+impl Cluster {
+    pub fn boot_of(&self, host: HostKey) -> Option<&BootRecord> {
+        self.boots.get(&host)
+    }
+
+    pub fn pending_reboot(&self, host: HostKey) -> Option<&PendingReboot> {
+        self.reboots.get(&host)
+    }
+
+    pub fn pending_reboots(&self) -> impl Iterator<Item = (HostKey, &PendingReboot)> {
+        self.reboots.iter().map(|(host, reboot)| (*host, reboot))
+    }
+
+    /// Whether the worker is connected, and no task runs or can start on its machine.
+    pub fn is_ready_to_reboot(&self, host: HostKey) -> bool {
+        let is_idle = |host: HostKey| {
+            self.is_draining(host)
+                && self.nodes_on_host(host).all(|node| self.attempts_on(node.key).next().is_none())
+        };
+        self.host(host).is_some_and(|record| record.state == HostState::Joined)
+            && self.host_speaks(host, REBOOT_PROTOCOL)
+            && is_idle(host)
+            && self.other_workers_of_machine(host).all(|other| is_idle(other.key))
+    }
+
+    fn other_workers_of_machine(&self, host: HostKey) -> impl Iterator<Item = &HostRecord> {
+        let hosts = self.supplies.hosts_of_machine(host).filter_map(|other| self.host(other));
+        hosts.filter(move |other| other.key != host && other.state != HostState::Lost)
+    }
+
+    pub(in crate::state) fn request_reboot(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        reason: Option<&str>,
+    ) -> Reply {
+        let name = &self.worker(peer)?.name;
+        let never = || refuse(MembershipCode::MemberNotFound, format!("`{name}` has not joined yet"));
+        let record = self.host_by_peer(peer).ok_or_else(never)?;
+        let host = record.key;
+
+        let pending = self.pending_reboot(host).cloned();
+        if pending.as_ref().is_some_and(|reboot| !reboot.is_overdue(step.now)) {
+            return Ok(Outcome::Done);
+        }
+        if let Some(obstacle) = self.reboot_obstacle(record) {
+            let why = format!("Lote cannot reboot {name}: {obstacle}.");
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
+        }
+        if let Some(overdue) = pending {
+            self.store_reboot(step, host, PendingReboot { order: None, ..overdue });
+            return Ok(Outcome::Done);
+        }
+
+        let planned = self.planned_drain(host).filter(|drain| !drain.has_begun);
+        let drain_afterwards = planned.or_else(|| self.displaced_plan(host)).cloned();
+        let reason = reason.map_or_else(|| "reboot".to_owned(), |reason| format!("reboot: {reason}"));
+        self.plan_drain(step, peer, step.now, &reason)?;
+        self.store_reboot(step, host, PendingReboot { order: None, drain_afterwards });
+        Ok(Outcome::Done)
+    }
+
+    fn reboot_obstacle(&self, host: &HostRecord) -> Option<String> {
+        let obstacle = match self.boot_of(host.key) {
+            _ if host.state == HostState::Lost => "its worker does not answer",
+            _ if !self.host_speaks(host.key, REBOOT_PROTOCOL) => {
+                "its worker is of an earlier release; upgrade it"
+            }
+            None => {
+                "its worker has not reported the machine's boot; try again in a minute, or read the worker's log"
+            }
+            Some(record) if !record.boot.has_reboot_command => {
+                "its worker has no reboot command; start the worker with --reboot-command 'systemctl reboot'"
+            }
+            Some(_) => {
+                let name =
+                    &self.other_workers_of_machine(host.key).find(|other| !self.is_draining(other.key))?.name;
+                return Some(format!(
+                    "the worker {name} takes tasks on the same machine; run `lote host drain {name}` first"
+                ));
+            }
+        };
+        Some(obstacle.to_owned())
+    }
+
+    pub(in crate::state) fn issue_reboot(&mut self, step: &mut Step, host: HostKey) -> Reply {
+        let mut reboot = self.pending_reboot(host).ok_or(RefusalCode::Fenced)?.clone();
+        if reboot.order.is_some() || !self.is_ready_to_reboot(host) {
+            return Err(RefusalCode::Fenced.into());
+        }
+
+        let boot = self.boot_of(host).ok_or(RefusalCode::Fenced)?.boot.id;
+        reboot.order = Some(RebootOrder { boot, issued: step.now });
+        self.store_reboot(step, host, reboot);
+        self.note_host_event(step, host, HostEvent::RebootIssued);
+        Ok(Outcome::Done)
+    }
+
+    /// Whether the report would change anything. The time of a boot does not count, because it moves when the clock is set.
+    pub fn is_boot_news(&self, host: HostKey, report: &BootReport) -> bool {
+        match report {
+            BootReport::Running(new) => self.boot_of(host).is_none_or(|known| {
+                known.boot.id != new.id || known.boot.has_reboot_command != new.has_reboot_command
+            }),
+            BootReport::RebootFailed { order, .. } => {
+                self.pending_reboot(host).is_some_and(|reboot| reboot.order == Some(*order))
+            }
+        }
+    }
+
+    pub(in crate::state) fn hear_boot(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        report: &BootReport,
+    ) -> Reply {
+        if self.host(host).is_none() || !self.is_boot_news(host, report) {
+            return Err(RefusalCode::Fenced.into());
+        }
+        match report {
+            BootReport::Running(boot) => self.note_boot(step, host, boot),
+            BootReport::RebootFailed { reason, .. } => {
+                self.take_reboot(step, host);
+                self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, reason)));
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn note_boot(&mut self, step: &mut Step, host: HostKey, boot: &MachineBoot) {
+        let known = self.boot_of(host);
+        let has_rebooted = known.is_some_and(|known| known.boot.id != boot.id);
+        let reboots = known.map_or(0, |known| known.reboots.saturating_add(has_rebooted.into()));
+        let record = BootRecord { boot: boot.clone(), reboots };
+        step.put(keys::host_boot(host), &record);
+        self.boots.insert(host, record);
+        if !has_rebooted {
+            return;
+        }
+
+        let reboot = self.take_reboot(step, host);
+        let was_requested = reboot.as_ref().is_some_and(|reboot| reboot.order.is_some());
+        self.note_host_event(step, host, HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested });
+        if let Some(reboot) = reboot {
+            let drain = reboot.drain_afterwards.map(|drain| drain.as_of(step.now));
+            self.replace_drain(step, host, drain);
+        }
+    }
+
+    pub(super) fn store_reboot(&mut self, step: &mut Step, host: HostKey, reboot: PendingReboot) {
+        step.put(keys::reboot(host), &reboot);
+        self.reboots.insert(host, reboot);
+    }
+
+    pub(super) fn take_reboot(&mut self, step: &mut Step, host: HostKey) -> Option<PendingReboot> {
+        let reboot = self.reboots.remove(&host)?;
+        step.delete(keys::reboot(host));
+        Some(reboot)
+    }
+}

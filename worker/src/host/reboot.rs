@@ -1,0 +1,95 @@
+//! Tells the leader which boot the machine is in, and runs the operator's reboot command on the leader's order.
+
+use crate::context::HostContext;
+use lote_shared::hook;
+use lote_shared::model::{BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp};
+use lote_shared::protocol::host::HostMessage;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+/// The report is repeated, because a cluster below version 12 drops it.
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+/// Names the last order that this worker obeyed, so that a restart of the worker does not repeat the command.
+const OBEYED_FILE: &str = "last-reboot-order";
+
+#[derive(Clone)]
+pub(super) struct Rebooter {
+    host: Arc<HostContext>,
+    command: Option<String>,
+    boot: MachineBoot,
+}
+
+impl Rebooter {
+    /// Returns `None` if the worker could not tell one boot from the next.
+    pub fn start(host: Arc<HostContext>, command: Option<String>) -> Option<Rebooter> {
+        let boot = read_boot(command.is_some())
+            .inspect_err(|error| tracing::warn!(%error, "cannot read the machine's boot in /proc, so `lote host reboot` is refused"))
+            .ok()?;
+
+        let rebooter = Rebooter { host, command, boot };
+        actix_rt::spawn(rebooter.clone().keep_reporting());
+        Some(rebooter)
+    }
+
+    async fn keep_reporting(self) {
+        loop {
+            tokio::time::sleep(REPORT_EVERY).await;
+            self.report();
+        }
+    }
+
+    pub fn report(&self) {
+        self.host.outgoing.push(HostMessage::Boot(BootReport::Running(self.boot.clone())));
+    }
+
+    pub async fn obey(self, order: RebootOrder) {
+        if order.boot == self.boot.id
+            && let Err(reason) = self.run_command(order).await
+        {
+            tracing::error!(reason, "this machine did not reboot");
+            self.host.outgoing.push(HostMessage::Boot(BootReport::RebootFailed { order, reason }));
+        }
+    }
+
+    async fn run_command(&self, order: RebootOrder) -> Result<(), String> {
+        let command = self.command.as_ref().ok_or("its worker no longer has a reboot command")?;
+        let is_new = record(&self.host.data_dir.join(OBEYED_FILE), order)
+            .map_err(|error| format!("its worker could not record the order to reboot: {error}"))?;
+        if !is_new {
+            return Ok(());
+        }
+
+        tracing::warn!("rebooting this machine, as an operator has asked");
+        let limit = Duration::from_millis(REBOOT_WITHIN_MS);
+        hook::run(command, &[], limit).await.map_err(|how| format!("its reboot command {how}"))
+    }
+}
+
+fn read_boot(has_reboot_command: bool) -> io::Result<MachineBoot> {
+    let digits = lote_shared::machine::kernel().replace('-', "");
+    let id = u128::from_str_radix(&digits, 16).map_err(io::Error::other)?;
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+
+    let statistics = fs::read_to_string("/proc/stat")?;
+    let since = statistics.lines().find_map(|line| line.strip_prefix("btime ")).unwrap_or_default();
+    let since_s: u64 = since.parse().map_err(io::Error::other)?;
+
+    Ok(MachineBoot {
+        id: KernelBootId(id.to_be_bytes()),
+        since: Timestamp(since_s.saturating_mul(1_000)),
+        kernel: release.trim().to_owned(),
+        has_reboot_command,
+    })
+}
+
+/// Records the order, and returns whether it is new. The file needs no sync, because the order ends with the boot.
+fn record(path: &Path, order: RebootOrder) -> io::Result<bool> {
+    let text = order.issued.0.to_string();
+    match fs::read(path) {
+        Ok(last) if last == text.as_bytes() => Ok(false),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => fs::write(path, text).map(|()| true),
+    }
+}
