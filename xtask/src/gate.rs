@@ -41,6 +41,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     // These tests wait for leases, grace periods or time limits.
     "test_clock.py",
     "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
+    "test_host_care.py::test_the_status_command",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
     "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",

@@ -581,11 +581,6 @@ pub fn silence(error: &anyhow::Error) -> Option<Silence> {
     }
 }
 
-/// Whether the coordinator lacks the route, because it is of an earlier release.
-pub fn is_unknown_route(error: &anyhow::Error) -> bool {
-    refused::NO_ROUTE.contains(&code_of(error))
-}
-
 /// Whether the error is transient, so that a retry may succeed.
 pub fn is_passing(error: &anyhow::Error) -> bool {
     !error.is::<pass::LoginEnded>() && error.downcast_ref::<Refused>().is_none_or(Refused::is_busy)

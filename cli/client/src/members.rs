@@ -1,7 +1,8 @@
 //! Finds a cluster's members by their names, and drains and reboots workers.
 
-use crate::Client;
 use crate::options::{ClientOptions, client};
+use crate::refused::NO_ROUTE;
+use crate::{Client, code_of};
 use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, RebootRequest, reboot_path};
 use lote_api::members::{Machine, Maintenance, Member, Members};
@@ -49,7 +50,7 @@ pub async fn reboot(
 ) -> anyhow::Result<(String, HostDetails)> {
     let peer = find_worker(client, common, "reboot", host).await?;
     match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
-        Err(error) if crate::is_unknown_route(&error) => {
+        Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
             bail!("the coordinator is older than this `lote` and cannot reboot machines; upgrade it")
         }
         answer => Ok((peer, serde_json::from_slice(&answer?)?)),

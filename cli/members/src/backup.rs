@@ -10,7 +10,8 @@
 use crate::folder::Folder;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
-use lote_client::{Client, is_passing};
+use lote_client::refused::NO_ROUTE;
+use lote_client::{Client, code_of, is_passing};
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_coordinator::restored;
 use lote_coordinator::state::{Cluster, ClusterVersion};
@@ -205,7 +206,7 @@ async fn take(arguments: &BackupArguments) -> anyhow::Result<List> {
 /// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record that.
 async fn record_in_cluster(client: &Client) {
     if let Err(error) = client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
-        && !lote_client::is_unknown_route(&error)
+        && !NO_ROUTE.contains(&code_of(&error))
     {
         eprintln!("lote: the backup is complete, but `lote status` will not show it: {error:#}");
     }

@@ -10,9 +10,11 @@ pub mod fuzzing;
 mod inside;
 mod install;
 mod interactive;
+mod json;
 mod machines;
 #[cfg(test)]
 mod manual;
+mod node;
 pub mod order;
 mod record;
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! Presents pools and their machines as the partitions and nodes of `sinfo` and `scontrol show`. Pure, except for one request.
+//! Fetches the partitions, and finds the requests that they can never meet. Pure, except for one request.
 
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
-use lote_api::states::MemberState;
 use lote_client::Client;
 use lote_shared::model::{Demand, HostChoice, Ranks, Resources, is_gpu_type};
 
@@ -107,61 +106,10 @@ pub fn lack(
     ))
 }
 
-/// Describes a host in Slurm's terms.
-pub trait SlurmNode {
-    /// The node's state: `idle`, `mixed`, `allocated`, `draining`, `drained` or `down`.
-    fn state(&self) -> &'static str;
-    fn state_compact(&self) -> &'static str;
-    fn features(&self) -> String;
-    fn gres(&self) -> String;
-    /// Formats `count` of the host's GPUs as in `gpu:a100:2`.
-    fn gres_of(&self, count: u32) -> String;
-}
-
-impl SlurmNode for Host {
-    fn state(&self) -> &'static str {
-        match self.state.known() {
-            Some(MemberState::Joined) if self.usable == 0 && self.tasks == 0 => "drained",
-            Some(MemberState::Joined) if self.tasks == 0 => "idle",
-            Some(MemberState::Joined)
-                if self.taken_slots >= self.slots || self.taken_cores() >= self.cores =>
-            {
-                "allocated"
-            }
-            Some(MemberState::Joined) => "mixed",
-            Some(MemberState::Draining) => "draining",
-            Some(MemberState::Drained) => "drained",
-            _ => "down",
-        }
-    }
-
-    fn state_compact(&self) -> &'static str {
-        match self.state() {
-            "mixed" => "mix",
-            "allocated" => "alloc",
-            "draining" => "drng",
-            "drained" => "drain",
-            state => state,
-        }
-    }
-
-    fn features(&self) -> String {
-        if self.labels.is_empty() { "(null)".to_owned() } else { self.labels.join(",") }
-    }
-
-    fn gres(&self) -> String {
-        self.gres_of(self.gpus)
-    }
-
-    fn gres_of(&self, count: u32) -> String {
-        let kind = self.gpu_type.as_ref().map(|name| name.to_lowercase().replace([' ', ':', ','], "_") + ":");
-        if self.gpus > 0 { format!("gpu:{}{count}", kind.unwrap_or_default()) } else { "(null)".to_owned() }
-    }
-}
-
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::node::SlurmNode;
     use serde_json::json;
 
     pub fn partitions() -> Partitions {

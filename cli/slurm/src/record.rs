@@ -206,6 +206,10 @@ impl Row {
         }
     }
 
+    pub fn is_held(&self) -> bool {
+        matches!(self.reason, Reason::Held | Reason::HeldByCluster)
+    }
+
     /// The actual start time, or else the earliest possible one.
     pub fn start(&self) -> Option<u64> {
         self.task.started.or(self.job.starts_at)

@@ -2,12 +2,12 @@
 
 use crate::call::{self, Call, Command};
 use crate::record::Row;
-use crate::selection::{Selection, StepId};
+use crate::selection::Selection;
 use crate::squeue::{Style, features, tres, uid};
 use crate::state::State;
 use crate::steps::{self, Step};
 use crate::table::{self, Columns, Table};
-use crate::{times, user};
+use crate::{json, times, user};
 use anyhow::Context;
 use lote_api::filter::TaskDetail;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
@@ -36,6 +36,7 @@ const OPTIONS: &[OptionSpec] = &[
     ),
     works("endtime", 'E', Value, "jobs that were submitted before"),
     ignored("federation", ' ', Nothing, "there is one cluster"),
+    same("fields", "format", Value),
     refused("file", 'f', Value, "there is no such file"),
     works("format", 'o', Value, "columns, as `State%20`"),
     refused("gid", ' ', Value, "--user has the users"),
@@ -69,8 +70,8 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
     works("wckeys", 'W', Value, "jobs with these WCKeys"),
-    refused("json", ' ', Maybe, "`squeue --json` has it"),
-    refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
+    works("json", ' ', Maybe, "prints JSON"),
+    works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
 const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
@@ -169,6 +170,7 @@ async fn list(call: Call) -> anyhow::Result<String> {
     }
     let (mut table, style, mut selection) =
         (new_table(&call)?, Style::of(&call)?, Selection::of_call(&call, [])?);
+    let is_json = json::is_wanted(&call)?;
     let now = clock::wall().0;
     let time = |name: &str| {
         let read =
@@ -193,6 +195,8 @@ async fn list(call: Call) -> anyhow::Result<String> {
     } else {
         rows.iter().map(steps::reported).collect()
     };
+
+    let mut objects = Vec::new();
     for (mut row, mut steps) in rows.into_iter().zip(steps) {
         if call.has("truncate") {
             let of_job = [Some(&mut row.now), row.task.started.as_mut(), row.task.ended.as_mut()];
@@ -200,14 +204,21 @@ async fn list(call: Call) -> anyhow::Result<String> {
                 steps.iter_mut().flat_map(|step| [Some(&mut step.record.started), step.ended.as_mut()]);
             of_job.into_iter().chain(of_steps).flatten().for_each(|at| *at = since.max(*at).min(until));
         }
+
+        let shown: Vec<_> =
+            steps.iter().filter(|step| shows_steps && selection.has_step(&row, Some(step.id))).collect();
+        if is_json {
+            objects.push(json::accounting::job(&row, &steps, &shown));
+            continue;
+        }
         if selection.has_step(&row, None) {
             table.add(|name| of_job(&row, &steps, name, &style));
         }
-        for step in steps.iter().filter(|step| shows_steps && selection.has_step(&row, Some(step.id))) {
+        for step in shown {
             table.add(|name| of_step(&row, step, name, &style));
         }
     }
-    Ok(table.text)
+    Ok(if is_json { json::document("jobs", objects) } else { table.text })
 }
 
 fn new_table(call: &Call) -> anyhow::Result<Table> {
@@ -253,10 +264,7 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         "State" if row.state == State::Cancelled => format!("CANCELLED by {}", uid(row)),
         "State" => row.state.long().to_owned(),
         "ExitCode" => row.exit().to_string(),
-        "DerivedExitCode" => {
-            let exits = steps.iter().filter(|step| step.id != StepId::Batch).map(|step| step.exit);
-            exits.max_by_key(|exit| exit.shell_code()).unwrap_or_default().to_string()
-        }
+        "DerivedExitCode" => steps::worst_exit(steps).to_string(),
         "Submit" => time(Some(job.created)),
         "Eligible" => time(row.eligible()),
         "Start" if task.started.is_none() && !row.state.is_open() => "None".to_owned(),
@@ -309,16 +317,7 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         "AllocNodes" | "NNodes" | "ReqNodes" => record.nodes.to_string(),
         "NTasks" => record.tasks.to_string(),
         "NodeList" => record.hosts.clone(),
-        "AllocTRES" => {
-            let memory_kib = row.memory_kib().saturating_mul(record.nodes.into()) / u64::from(row.nodes());
-            let gpus = if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
-            format!(
-                "cpu={},{gpus}mem={},node={}",
-                record.cpus,
-                style.units.requested(memory_kib),
-                record.nodes
-            )
-        }
+        "AllocTRES" => step.tres(row, style.units),
         "Submit" | "Eligible" | "Start" => style.clock.write(record.started),
         "End" => step.ended.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at)),
         "AveCPU" => cpu(record.tasks),

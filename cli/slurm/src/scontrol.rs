@@ -1,12 +1,14 @@
 //! `scontrol`: details of jobs, partitions and nodes; holds, releases and restarts jobs.
 
+mod nodes;
+
 use crate::call::{self, Call, Command, End};
-use crate::machines::{self, SlurmNode};
 use crate::record::{Part, Row};
 use crate::selection::{Selection, split};
 use crate::squeue::{JOB_AGE_MS, Style, ask, covers, features, tres, uid, value};
+use crate::table::Units;
 use crate::times::{self, Clock};
-use crate::{VERSION, elements, hostlist, update};
+use crate::{VERSION, elements, hostlist, json, machines, steps, update};
 use lote_api::filter::{JobQuery, TaskDetail};
 use lote_api::retry::{Retry, Which};
 use lote_client::jobs::runs::Latest;
@@ -14,7 +16,7 @@ use lote_client::{Client, code_of, jobs, part};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::slurm::dependency::{self, job_and_index};
-use lote_shared::model::{HostChoice, PoolState};
+use lote_shared::model::HostChoice;
 use lote_shared::spec::StartChange;
 use lote_terminal::output::one_line;
 use serde_json::json;
@@ -30,7 +32,7 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("future", 'F', Nothing, "there are no future nodes"),
     works("help", 'h', Nothing, "names the options that work"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
-    refused("json", ' ', Maybe, "`squeue --json` has it"),
+    works("json", ' ', Maybe, "prints JSON for `show job`, `step`, `node`, `partition` and `reservation`"),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("oneliner", 'o', Nothing, "a line for each"),
     ignored("quiet", 'Q', Nothing, "only errors are printed"),
@@ -39,12 +41,13 @@ const OPTIONS: &[OptionSpec] = &[
     works("usage", ' ', Nothing, "names the options that work"),
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
-    refused("yaml", ' ', Maybe, "`squeue --yaml` has it"),
+    works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
 /// The subcommands of `scontrol`, and how Lote treats each.
 pub const WORDS: &[(&str, &str)] = &[
     ("show job [N]", "jobs that the cluster still has"),
+    ("show step [N[.STEP]]", "running steps"),
     ("show partition [NAME]", "pools"),
     ("show node [NAME]", "machines"),
     ("show config", "what programs ask for"),
@@ -54,9 +57,13 @@ pub const WORDS: &[(&str, &str)] = &[
     ("hold N", "keeps a job, or tasks of an array, from starting"),
     ("release N", "lifts the hold; a begin time and dependencies stay"),
     ("requeue N", "starts a job, or a task of an array, again; also after its end"),
-    ("requeuehold N", "holds a running job, and requeues it"),
+    ("requeuehold N", "the same, but the job then waits for `release`"),
     ("update JobId=N NAME=VALUE…", update::MEMBERS),
     ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` takes that back"),
+    (
+        "reboot ASAP [Reason=TEXT] LIST",
+        "as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes it",
+    ),
     ("write batch_script N [FILE]", "the job's script; `-` prints it"),
     ("ping", "whether the cluster answers"),
     ("version", "the release of Slurm whose commands these are like"),
@@ -75,10 +82,32 @@ fn failed(why: impl std::fmt::Display) -> End {
     End::Failed(format!("scontrol: error: {why}"))
 }
 
+/// How `show` prints its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Blocks,
+    Lines,
+    Json,
+}
+
+impl Form {
+    fn of(call: &Call, words: &[&str]) -> Result<Form, End> {
+        const WITH_JSON: [&str; 8] =
+            ["jobs", "jobid", "steps", "nodes", "nodename", "partitions", "partitionname", "reservations"];
+        if !json::is_wanted(call).map_err(failed)? {
+            return Ok(if call.has("oneliner") { Form::Lines } else { Form::Blocks });
+        }
+        match words {
+            ["show", what, ..] if WITH_JSON.iter().any(|whole| begins(what, whole)) => Ok(Form::Json),
+            _ => Err(failed("--json works only with show job, step, node, partition and reservation")),
+        }
+    }
+}
+
 fn run(call: &Call) -> Result<String, End> {
     let words = spelled_out(&call.operands);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let is_short = call.has("oneliner");
+    let form = Form::of(call, &words)?;
     match words.as_slice() {
         ["version"] => Ok(format!("slurm {VERSION}\n")),
         ["show", "config"] => Ok(config()),
@@ -89,20 +118,27 @@ fn run(call: &Call) -> Result<String, End> {
             Err(failed("reservations are not supported; `lote host drain --at` keeps a machine free"))
         }
         ["show", "hostlistsorted", names @ ..] => Ok(hostlist::join(expanded(&names.join(","))?) + "\n"),
+        ["show", what, ..] if begins(what, "reservations") && form == Form::Json => {
+            Ok(json::document("reservations", []))
+        }
+        ["show", what, rest @ ..] if begins(what, "steps") => {
+            call::talk(running_steps(rest.first().copied(), form))
+        }
         ["show", what, ..] if begins(what, "reservations") => {
             Ok("No reservations in the system\n".to_owned())
         }
         ["show", what, rest @ ..] if begins(what, "jobs") || *what == "jobid" => {
             let wanted = rest.first().map(|text| text.trim_start_matches("JobId=").to_owned());
-            call::talk(jobs(wanted, is_short))
+            call::talk(jobs(wanted, form))
         }
         ["show", what, rest @ ..] if begins(what, "partitions") || *what == "partitionname" => {
-            call::talk(partitions(rest.first().map(|name| (*name).to_owned()), is_short))
+            call::talk(nodes::show_partitions(rest.first().map(|name| (*name).to_owned()), form))
         }
         ["show", what, rest @ ..] if begins(what, "nodes") || *what == "nodename" => {
-            call::talk(nodes(rest.first().map(|name| (*name).to_owned()), is_short))
+            call::talk(nodes::show(rest.first().map(|name| (*name).to_owned()), form))
         }
         ["show", what, ..] => Err(failed(format!("invalid entity:{what} for keyword:show"))),
+        ["reboot", rest @ ..] if !rest.is_empty() => call::talk(nodes::reboot(rest)),
         ["ping"] => call::talk(async {
             let client = call::client().map_err(|error| failed(call::said(&error)))?;
             Ok(machines::ask(&client).await.map(|_| "Slurmctld(primary) is UP\n".to_owned())?)
@@ -195,19 +231,19 @@ fn expanded(list: &str) -> Result<Vec<String>, End> {
 }
 
 /// Formats a block of `Name=Value` pairs, several per line.
-fn block(lines: &[Vec<(&str, String)>], is_short: bool) -> String {
+fn block(lines: &[Vec<(&str, String)>], form: Form) -> String {
     let lines = lines.iter().map(|pairs| {
         pairs.iter().map(|(name, value)| format!("{name}={}", one_line(value))).collect::<Vec<_>>().join(" ")
     });
     let lines: Vec<String> = lines.collect();
-    if is_short { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
+    if form == Form::Lines { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
 }
 
 async fn connect() -> Result<Client, End> {
     call::client().map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))
 }
 
-async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
+async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
     let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
     // Fetch the terminating signal only for a named job, because the coordinator must read it from disk.
@@ -220,11 +256,14 @@ async fn jobs(wanted: Option<String>, is_short: bool) -> Result<String, End> {
     if wanted.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
         return Err(unknown());
     }
+    if form == Form::Json {
+        return Ok(json::jobs::of_rows(&rows));
+    }
     if rows.is_empty() {
         return Ok("No jobs in the system\n".to_owned());
     }
     let clock = Clock::of_environment();
-    Ok(rows.iter().map(|row| block(&of_job(row, &clock), is_short)).collect())
+    Ok(rows.iter().map(|row| block(&of_job(row, &clock), form)).collect())
 }
 
 fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
@@ -313,95 +352,41 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     lines
 }
 
-async fn partitions(wanted: Option<String>, is_short: bool) -> Result<String, End> {
-    let all = machines::ask(&connect().await?).await?;
-    let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
-    let blocks = all.partitions.iter().filter(|partition| is_wanted(&partition.pool)).map(|partition| {
-        let yes = |is_so| if is_so { "YES" } else { "NO" }.to_owned();
-        let hosts = &partition.hosts;
-        let cpus: u32 = hosts.iter().map(|host| host.cores).sum();
-        let state = if partition.state == PoolState::Active { "UP" } else { "DOWN" };
-        let lines = [
-            vec![("PartitionName", partition.pool.clone())],
-            vec![
-                ("AllowGroups", "ALL".to_owned()),
-                ("AllowAccounts", "ALL".to_owned()),
-                ("AllowQos", "ALL".to_owned()),
-            ],
-            vec![
-                ("AllocNodes", "ALL".to_owned()),
-                ("Default", yes(all.usual() == Some(&partition.pool))),
-                ("QoS", "N/A".to_owned()),
-            ],
-            vec![
-                ("DefaultTime", partition.default_time_s.map_or_else(|| "NONE".to_owned(), times::long)),
-                ("Hidden", "NO".to_owned()),
-            ],
-            vec![
-                ("MaxNodes", if partition.takes_wide { "UNLIMITED" } else { "1" }.to_owned()),
-                ("MaxTime", partition.max_time_s.map_or_else(|| "UNLIMITED".to_owned(), times::long)),
-                ("MinNodes", "0".to_owned()),
-            ],
-            vec![("Nodes", hostlist::join(hosts.iter().map(|host| host.host.clone()).collect()))],
-            vec![
-                ("State", state.to_owned()),
-                ("TotalCPUs", cpus.to_string()),
-                ("TotalNodes", hosts.len().to_string()),
-            ],
-            vec![("DefMemPerNode", "UNLIMITED".to_owned()), ("MaxMemPerNode", "UNLIMITED".to_owned())],
-        ];
-        block(&lines, is_short)
-    });
-    let text: String = blocks.collect();
+async fn running_steps(wanted: Option<&str>, form: Form) -> Result<String, End> {
+    let mut selection = Selection::of_ids(wanted).map_err(failed)?;
+    let client = connect().await?;
+    let rows = selection.running_rows(&client).await?;
+    let steps = steps::running(&client, &selection, &rows).await;
+
     match wanted {
-        Some(name) if text.is_empty() => Err(End::Failed(format!("Partition {name} not found"))),
-        _ => Ok(text),
+        Some(id) if steps.is_empty() => Err(End::Failed(format!("Job step {id} not found"))),
+        _ if form == Form::Json => Ok(json::jobs::of_steps(&steps)),
+        _ if steps.is_empty() => Ok("No job steps in the system\n".to_owned()),
+        _ => Ok(steps.iter().map(|(row, step)| block(&of_step(row, step), form)).collect()),
     }
 }
 
-async fn nodes(wanted: Option<String>, is_short: bool) -> Result<String, End> {
-    let all = machines::ask(&connect().await?).await?;
-    let names = wanted.as_deref().and_then(hostlist::expand);
-    let hosts = all.hosts();
-    let hosts =
-        hosts.iter().filter(|(host, _)| names.as_ref().is_none_or(|names| names.contains(&host.host)));
-    let blocks = hosts.map(|(host, partitions)| {
-        let state =
-            host.state().to_uppercase().replace("DRAINED", "IDLE+DRAIN").replace("DRAINING", "MIXED+DRAIN");
-        let mut lines = vec![
-            vec![
-                ("NodeName", host.host.clone()),
-                ("Arch", std::env::consts::ARCH.to_owned()),
-                ("CoresPerSocket", host.cores.to_string()),
-            ],
-            vec![("CPUAlloc", host.taken_cores().to_string()), ("CPUTot", host.cores.to_string())],
-            vec![("AvailableFeatures", host.features())],
-            vec![("ActiveFeatures", host.features())],
-            vec![("Gres", host.gres())],
-            vec![
-                ("NodeAddr", host.address.clone()),
-                ("NodeHostName", host.host.clone()),
-                ("Version", VERSION.to_owned()),
-            ],
-            vec![
-                ("RealMemory", host.memory_mib.to_string()),
-                ("AllocMem", host.memory_mib.saturating_sub(host.free_memory_mib).to_string()),
-                ("Sockets", "1".to_owned()),
-            ],
-            vec![("State", state), ("ThreadsPerCore", "1".to_owned())],
-            vec![("Partitions", partitions.join(","))],
-        ];
-        if let Some(outage) = &host.outage {
-            let since = times::Clock::of_environment().write(outage.since);
-            lines.push(vec![("Reason", format!("{} [root@{since}]", outage.reason))]);
-        }
-        block(&lines, is_short)
-    });
-    let text: String = blocks.collect();
-    match wanted {
-        Some(name) if text.is_empty() => Err(End::Failed(format!("Node {name} not found"))),
-        _ => Ok(text),
-    }
+fn of_step(row: &Row, step: &steps::Step) -> [Vec<(&'static str, String)>; 4] {
+    let record = &step.record;
+    [
+        vec![
+            ("StepId", step.id_in(row)),
+            ("UserId", uid(row).to_string()),
+            ("StartTime", Clock::of_environment().write(record.started)),
+        ],
+        vec![
+            ("State", step.state.long().to_owned()),
+            ("Partition", row.job.pool.clone()),
+            ("NodeList", record.hosts.clone()),
+        ],
+        vec![
+            ("Nodes", record.nodes.to_string()),
+            ("CPUs", record.cpus.to_string()),
+            ("Tasks", record.tasks.to_string()),
+            ("Name", record.name.clone()),
+        ],
+        vec![("TRES", step.tres(row, Units::Exact))],
+    ]
 }
 
 /// Holds, releases or requeues jobs.
@@ -418,10 +403,15 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
         let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
         let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
-        if verb == "requeuehold" {
-            jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
-                .await
-                .map_err(refuse)?;
+        let is_held = verb == "requeuehold";
+        if is_held {
+            match jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone())).await {
+                // The retry below holds the tasks of a run that has ended.
+                Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => {}
+                Err(error)
+                    if code_of(&error) == "TaskNotFound" && rows.iter().all(|row| !row.state.is_open()) => {}
+                answer => drop(answer.map_err(refuse)?),
+            }
         }
         match verb {
             "requeue" | "requeuehold" => {
@@ -443,8 +433,12 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                     }
                 }
                 if !ended.is_empty() {
-                    let request =
-                        Retry { job: first.job.id.clone(), which: Which::Tasks(ended), ..Retry::default() };
+                    let request = Retry {
+                        job: first.job.id.clone(),
+                        which: Which::Tasks(ended),
+                        is_held,
+                        ..Retry::default()
+                    };
                     let plan = jobs::retry::plan(&client, &request).await.map_err(refuse)?;
                     jobs::retry::run(&client, &request, &plan).await.map_err(refuse)?;
                 }
@@ -485,7 +479,7 @@ mod tests {
     fn a_job_has_the_members_that_programs_read() {
         let rows = queue(&json!([array()])).rows(false);
         let clock = Clock::default();
-        let text = block(&of_job(&rows[1], &clock), false);
+        let text = block(&of_job(&rows[1], &clock), Form::Blocks);
         for expected in [
             "JobId=120000000002 ArrayJobId=12 ArrayTaskId=2 ArrayTaskThrottle=2 JobName=fit\n",
             "JobState=FAILED Reason=NonZeroExitCode",
@@ -497,7 +491,7 @@ mod tests {
             assert!(text.contains(expected), "{text}");
         }
         assert!(text.ends_with("\n\n") && !text.contains("Unknown"));
-        let short = block(&of_job(&rows[2], &clock), true);
+        let short = block(&of_job(&rows[2], &clock), Form::Lines);
         assert_eq!(short.lines().count(), 1);
         assert!(short.contains("EndTime=Unknown"));
     }

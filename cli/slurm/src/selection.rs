@@ -142,6 +142,13 @@ impl Selection {
         Ok(client.jobs_once_started(self.filter.clone().with(detail), is_own).await?.into())
     }
 
+    /// Narrows the selection to running jobs, and fetches them.
+    pub async fn running_rows(&mut self, client: &Client) -> anyhow::Result<Vec<Row>> {
+        self.filter.open = true;
+        self.states = Some(vec![State::Running]);
+        self.rows_once_started(client, TaskDetail::Open).await
+    }
+
     /// The selected rows, for a command that needs to know which tasks run.
     pub async fn rows_once_started(
         &mut self,

@@ -2,9 +2,10 @@
 
 use crate::call::{self, Call, Command, End};
 use crate::columns::{self, Piece};
-use crate::hostlist;
-use crate::machines::{self, SlurmNode};
+use crate::node::{SlurmNode, Tally};
+use crate::selection::admits;
 use crate::times::{self, Clock};
+use crate::{hostlist, json, machines};
 use lote_api::partitions::{Host, Partition, Partitions};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
@@ -25,7 +26,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("help", ' ', Nothing, "names the options that work"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     refused("iterate", 'i', Value, "`watch sinfo` does it"),
-    refused("json", ' ', Maybe, "`lote status --output json` has it"),
+    works("json", ' ', Maybe, "prints JSON, with an entry for each node of each partition"),
     works("list-reasons", 'R', Nothing, "nodes that are drained or down, with the reason and its time"),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("long", 'l', Nothing, "more columns"),
@@ -42,7 +43,7 @@ const OPTIONS: &[OptionSpec] = &[
     works("usage", ' ', Nothing, "names the options that work"),
     ignored("verbose", 'v', Nothing, "errors always state their cause"),
     works("version", 'V', Nothing, "the release of Slurm whose commands these are like"),
-    refused("yaml", ' ', Maybe, "`lote status --output json` has it"),
+    works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
 const USUAL: &str = "%9P %.5a %.10l %.6D %.6t %N";
@@ -118,9 +119,11 @@ pub fn main(words: &[String]) -> ExitCode {
 async fn list(call: Call) -> Result<String, End> {
     let failed = |why: String| End::Failed(format!("sinfo: error: {why}"));
     let pieces = pieces(&call)?;
+    let is_json = json::is_wanted(&call).map_err(|error| failed(error.to_string()))?;
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
     let partitions = machines::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
-    table(&partitions, &call, &pieces).map_err(failed)
+    let text = if is_json { document(&partitions, &call) } else { table(&partitions, &call, &pieces) };
+    text.map_err(failed)
 }
 
 fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
@@ -141,10 +144,41 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     columns::of_format(format, by_letter).map_err(|letter| wrong(letter.to_string()))
 }
 
-fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Result<String, String> {
+/// The partitions that the options select, each with its selected nodes.
+fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>>, String> {
     let (wanted, list, states) =
         (call.all("partition"), call.get("nodes").unwrap_or_default(), call.all("states"));
     let names = hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
+    let is_wanted = |host: &&Host| {
+        (names.is_empty() || names.contains(&host.host))
+            && !call.has(if host.state() == "down" { "responding" } else { "dead" })
+            && (!call.has("list-reasons") || host.outage.is_some())
+            && (states.is_empty()
+                || states.iter().any(|state| {
+                    let state = state.to_lowercase();
+                    state == "all" || host.state() == state || host.state_compact() == state
+                }))
+    };
+
+    let mut groups = Vec::new();
+    for partition in partitions.partitions.iter().filter(|partition| admits(&wanted, &partition.pool)) {
+        let mut hosts: Vec<&Host> = partition.hosts.iter().filter(is_wanted).collect();
+        hosts.sort_by_key(|host| hostlist::sort_key(&host.host));
+        groups.push(Group { partition, is_usual: partition.is_default, hosts });
+    }
+    Ok(groups)
+}
+
+fn document(partitions: &Partitions, call: &Call) -> Result<String, String> {
+    let mut entries = Vec::new();
+    for group in selected(partitions, call)? {
+        let partition = json::nodes::partition(group.partition);
+        entries.extend(group.hosts.iter().map(|host| json::nodes::summary(host, &partition)));
+    }
+    Ok(json::document("sinfo", entries))
+}
+
+fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Result<String, String> {
     let has = |name: &str| {
         pieces.iter().any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
     };
@@ -152,24 +186,8 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
     let is_by_state = ["statecompact", "statelong"].iter().any(|name| has(name));
     let is_by_host = call.has("Node") || has("nodehost") || has("nodeaddr");
     let mut groups: Vec<Group<'_>> = Vec::new();
-    for partition in &partitions.partitions {
-        if !wanted.is_empty() && !wanted.contains(&partition.pool) {
-            continue;
-        }
-        let is_usual = partitions.usual() == Some(partition.pool.as_str());
+    for Group { partition, is_usual, hosts } in selected(partitions, call)? {
         let begin = groups.len();
-        let is_wanted = |host: &&Host| {
-            (names.is_empty() || names.contains(&host.host))
-                && !call.has(if host.state() == "down" { "responding" } else { "dead" })
-                && (!call.has("list-reasons") || host.outage.is_some())
-                && (states.is_empty()
-                    || states.iter().any(|state| {
-                        let state = state.to_lowercase();
-                        state == "all" || host.state() == state || host.state_compact() == state
-                    }))
-        };
-        let mut hosts: Vec<&Host> = partition.hosts.iter().filter(is_wanted).collect();
-        hosts.sort_by_key(|host| hostlist::sort_key(&host.host));
         for host in hosts {
             let fits = |group: &&mut Group<'_>| {
                 let other = group.hosts[0];
@@ -178,7 +196,9 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
                     && (!(has("reason") || has("timestamp")) || other.outage == host.outage)
                     && (!has("gres") || other.gres() == host.gres())
                     && (!has("gresused") || (other.gres(), other.free_gpus) == (host.gres(), host.free_gpus))
-                    && (!(has("allocmem") || has("freemem")) || other.free_memory_mib == host.free_memory_mib)
+                    && (!has("allocmem") || other.allocated().memory_mib == host.allocated().memory_mib)
+                    && (!has("freemem") || other.unused_memory_mib() == host.unused_memory_mib())
+                    && (!has("cpusload") || other.load_hundredths() == host.load_hundredths())
                     && (!has("features") || other.labels == host.labels)
                     && (!has("cpus") || other.cores == host.cores)
                     && (!has("memory") || other.memory_mib == host.memory_mib)
@@ -188,7 +208,11 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
                 None => groups.push(Group { partition, is_usual, hosts: vec![host] }),
             }
         }
-        if groups.len() == begin && names.is_empty() && states.is_empty() && !call.has("list-reasons") {
+        if groups.len() == begin
+            && call.all("nodes").is_empty()
+            && call.all("states").is_empty()
+            && !call.has("list-reasons")
+        {
             groups.push(Group { partition, is_usual, hosts: vec![] });
         }
     }
@@ -217,8 +241,7 @@ fn value(group: &Group<'_>, name: &str) -> String {
     let hosts = || group.hosts.iter();
     let first = group.hosts.first();
     let outage = first.and_then(|host| host.outage.as_ref());
-    let count = |states: &[&str]| hosts().filter(|host| states.contains(&host.state())).count();
-    let (busy, idle) = (["allocated", "mixed"], ["idle"]);
+    let nodes = Tally::of_nodes(hosts().copied());
     match name {
         "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
         "partitionname" => group.partition.pool.clone(),
@@ -232,28 +255,15 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "nodehost" => first.map_or_else(String::new, |host| host.host.clone()),
         "nodeaddr" => first.map_or_else(String::new, |host| host.address.clone()),
         "gres" => first.map_or_else(|| "(null)".to_owned(), |host| host.gres()),
-        "gresused" => first.map_or_else(
-            || "(null)".to_owned(),
-            |host| host.gres_of(host.gpus.saturating_sub(host.free_gpus)),
-        ),
-        "allocmem" => {
-            first.map_or(0, |host| host.memory_mib.saturating_sub(host.free_memory_mib)).to_string()
-        }
+        "gresused" => first.map_or_else(|| "(null)".to_owned(), |host| host.gres_used()),
+        "allocmem" => first.map_or(0, |host| host.allocated().memory_mib).to_string(),
         "cpus" => first.map_or(0, |host| host.cores).to_string(),
         "memory" => first.map_or(0, |host| host.memory_mib).to_string(),
-        "freemem" => first.map_or(0, |host| host.free_memory_mib).to_string(),
-        "cpusstate" => {
-            let usable = |host: &&&Host| !["down", "drained"].contains(&host.state());
-            let all: u32 = hosts().map(|host| host.cores).sum();
-            let taken: u32 = hosts().map(|host| host.taken_cores()).sum();
-            let free: u32 = hosts().filter(usable).map(|host| host.cores - host.taken_cores()).sum();
-            format!("{taken}/{free}/{}/{all}", all - taken - free)
-        }
-        "nodeaiot" => {
-            let (busy, idle, all) = (count(&busy), count(&idle), hosts().count());
-            format!("{busy}/{idle}/{}/{all}", all - busy - idle)
-        }
-        "nodeai" => format!("{}/{}", count(&busy), count(&idle)),
+        "freemem" if let Some(host) = first => host.unused_memory_text(),
+        "cpusload" if let Some(host) = first => host.load_text(),
+        "cpusstate" => Tally::of_cores(hosts().copied()).to_string(),
+        "nodeaiot" => nodes.to_string(),
+        "nodeai" => format!("{}/{}", nodes.allocated, nodes.idle),
         "socketcorethread" => format!("1:{}:1", first.map_or(0, |host| host.cores)),
         "cores" => first.map_or(0, |host| host.cores).to_string(),
         "priorityjobfactor" | "weight" | "sockets" | "threads" => "1".to_owned(),

@@ -9,14 +9,13 @@ use crate::selection::{Selection, admits};
 use crate::state::State;
 use crate::table::Units;
 use crate::times::{self, Clock};
-use crate::user;
+use crate::{json, node, steps, user};
 use lote_api::filter::{JobQuery, TaskDetail};
 use lote_client::Client;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::slurm::dependency;
 use lote_shared::clock;
-use serde_json::json;
 use std::process::ExitCode;
 
 pub const COMMAND: Command = Command { name: "squeue", options: OPTIONS, operands: "" };
@@ -225,17 +224,27 @@ async fn list(mut call: Call) -> Result<String, End> {
         sort_value(row, name)
     })
     .map_err(|key| wrong(anyhow::anyhow!("Invalid sort specification: {key}")))?;
-    Ok(match call.has("steps") {
-        true => of_steps::table(&client, &selection, &rows, (&call, &pieces, &style)).await,
-        false if call.has("json") || call.has("yaml") => json(&rows),
-        false => table(&rows, &pieces, !call.has("noheader"), &style),
+
+    // Any data parser is accepted, as in the releases.
+    let is_json = call.has("json") || call.has("yaml");
+    if call.has("steps") {
+        let steps = steps::running(&client, &selection, &rows).await;
+        return Ok(if is_json {
+            json::jobs::of_steps(&steps)
+        } else {
+            of_steps::table(&steps, &call, &pieces, &style)
+        });
+    }
+    Ok(if is_json {
+        json::jobs::of_rows(&rows)
+    } else {
+        table(&rows, &pieces, !call.has("noheader"), &style)
     })
 }
 
 async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow::Result<Vec<Row>> {
     if call.has("steps") {
-        (selection.filter.open, selection.states) = (true, Some(vec![State::Running]));
-        return selection.rows_once_started(client, TaskDetail::Open).await;
+        return selection.running_rows(client).await;
     }
     let shows_ended = selection.states.iter().flatten().any(|state| !state.is_open());
     let wanted = std::mem::take(&mut selection.filter);
@@ -383,7 +392,7 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "command" => order.command.clone(),
         "tres-per-node" => {
             if job.gpus > 0 {
-                format!("gres/gpu:{}", job.gpus)
+                format!("gres/{}", node::gres(job.gpu_type.as_deref(), job.gpus))
             } else {
                 "N/A".to_owned()
             }
@@ -441,54 +450,12 @@ pub fn tres(row: &Row, units: Units) -> String {
     format!("cpu={cpus},{memory}node={nodes},billing={cpus}{gpus}")
 }
 
-/// The output of `--json`, limited to the fields that programs such as TorchX and crew read.
-fn json(rows: &[Row]) -> String {
-    let number = |at: Option<u64>| {
-        let seconds = at.map_or(0, |at| at / 1_000);
-        json!({ "set": at.is_some(), "infinite": false, "number": seconds })
-    };
-    let jobs = rows.iter().map(|row| {
-        let (job, order) = (&row.job, &row.job.order);
-        let (host, cores) = (row.host_list(), row.cpus());
-        let of_node = |(index, name)| {
-            let part = row.on_host(index);
-            json!({ "name": name, "cpus": { "count": part.cores, "used": part.cores }, "memory": { "used": 0, "allocated": part.memory_mib } })
-        };
-        let nodes: Vec<_> = row.hosts().iter().enumerate().map(of_node).collect();
-        json!({
-            "job_id": row.own_number(),
-            "array_job_id": { "set": true, "infinite": false, "number": if row.index().is_some() { job.number } else { 0 } },
-            "array_task_id": { "set": row.index().is_some(), "infinite": false, "number": row.index().and_then(|index| index.parse::<u64>().ok()).unwrap_or(0) },
-            "name": job.name,
-            "user_name": job.user(),
-            "user_id": uid(row),
-            "partition": job.pool,
-            "account": order.account.clone().unwrap_or_default(),
-            "comment": order.comment.clone().unwrap_or_default(),
-            "command": order.command,
-            "current_working_directory": order.work_dir,
-            "standard_output": row.path(&order.stdout),
-            "standard_error": row.path(order.stderr.as_ref().unwrap_or(&order.stdout)),
-            "job_state": [row.state.long()],
-            "state_reason": row.reason.text(),
-            "nodes": host,
-            "node_count": { "set": true, "infinite": false, "number": row.nodes() },
-            "cpus": { "set": true, "infinite": false, "number": cores },
-            "submit_time": number(Some(job.created)),
-            "start_time": number(row.task.started),
-            "end_time": number(row.end()),
-            "job_resources": { "nodes": { "count": nodes.len(), "list": host, "allocation": nodes } },
-        })
-    });
-    let all = json!({ "jobs": jobs.collect::<Vec<_>>(), "errors": [], "warnings": [] });
-    format!("{all:#}\n")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::record::tests::{array, queue};
     use dependency::job_and_index;
+    use serde_json::json;
 
     /// Returns the output of `squeue` with these options for a sample array.
     fn printed(line: &str) -> String {
@@ -538,7 +505,7 @@ mod tests {
     #[test]
     fn programs_read_json() {
         let found: serde_json::Value =
-            serde_json::from_str(&json(&queue(&json!([array()])).rows(false))).unwrap();
+            serde_json::from_str(&json::jobs::of_rows(&queue(&json!([array()])).rows(false))).unwrap();
         let last = &found["jobs"][2];
         assert_eq!(last["job_state"], json!(["RUNNING"]));
         assert_eq!(last["job_resources"]["nodes"]["allocation"][0]["name"], "n1");

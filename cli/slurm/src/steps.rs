@@ -3,8 +3,9 @@
 
 use crate::order::steps::{self, Exit, ReportedSteps, StepCause, StepRecord};
 use crate::record::Row;
-use crate::selection::StepId;
+use crate::selection::{Selection, StepId};
 use crate::state::State;
+use crate::table::Units;
 use futures::{StreamExt, stream};
 use lote_client::{Client, code_of, part};
 use std::cell::RefCell;
@@ -86,6 +87,22 @@ impl Step {
         }
     }
 
+    /// The job's memory on the step's machines.
+    pub fn memory_kib(&self, row: &Row) -> u64 {
+        row.memory_kib().saturating_mul(self.record.nodes.into()) / u64::from(row.nodes())
+    }
+
+    pub fn tres(&self, row: &Row, units: Units) -> String {
+        let record = &self.record;
+        let gpus = if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
+        format!(
+            "cpu={},{gpus}mem={},node={}",
+            record.cpus,
+            units.requested(self.memory_kib(row)),
+            record.nodes
+        )
+    }
+
     pub fn elapsed(&self, now: u64) -> u64 {
         self.ended.unwrap_or(now).saturating_sub(self.record.started) / 1_000
     }
@@ -96,6 +113,12 @@ pub fn cpu_ms(row: &Row, steps: &[Step]) -> (u64, u64) {
     let elsewhere = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
     let own = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
     elsewhere.fold(own, |(all, kernel), more| (all.saturating_add(more.0), kernel.saturating_add(more.1)))
+}
+
+/// The worst exit among the steps of `srun`.
+pub fn worst_exit(steps: &[Step]) -> Exit {
+    let exits = steps.iter().filter(|step| step.id != StepId::Batch).map(|step| step.exit);
+    exits.max_by_key(|exit| exit.shell_code()).unwrap_or_default()
 }
 
 fn all_of(row: &Row, records: Vec<StepRecord>) -> Vec<Step> {
@@ -147,4 +170,16 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
         );
     }
     all
+}
+
+/// Fetches the selected steps that run now.
+pub async fn running<'a>(client: &Client, selection: &Selection, rows: &'a [Row]) -> Vec<(&'a Row, Step)> {
+    let mut found = Vec::new();
+    for (row, mut steps) in rows.iter().zip(of_rows(client, rows).await) {
+        steps.retain(|step| step.state.is_open() && selection.has_step(row, Some(step.id)));
+        // Slurm lists the script last.
+        steps.sort_by_key(|step| step.id == StepId::Batch);
+        found.extend(steps.into_iter().map(|step| (row, step)));
+    }
+    found
 }

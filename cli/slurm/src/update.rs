@@ -28,7 +28,7 @@ const PAUSE_MS: u64 = 60_000;
 
 /// The manual's text about the fields that can be changed.
 pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
-                           Comment, Account, QOS, JobName, Nice; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
+                           Comment, Account, QOS, JobName, Nice, Requeue; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
                            NumCPUs, CPUsPerTask, Gres";
 
 /// One requested change to a job.
@@ -88,6 +88,10 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "account" => Change::Label(Label::Account(text())),
         "qos" => Change::Label(Label::Qos(text())),
         "jobname" | "name" => Change::Label(Label::Name(value.to_owned())),
+        "requeue" => match value {
+            "0" | "1" => Change::Label(Label::Requeue(value == "1")),
+            _ => return Err(format!("{}; it is 0 or 1", wrong())),
+        },
         "nice" => Change::Label(Label::Nice(rare::nice(value)?)),
         "minmemorynode" => Change::Label(Label::MemoryPerNode(value.parse::<Memory>()?.mib())),
         "minmemorycpu" => Change::Label(Label::MemoryPerCpu(value.parse::<Memory>()?.mib())),

@@ -1,6 +1,7 @@
 //! Tells the leader which boot the machine is in, and runs the operator's reboot command on the leader's order.
 
 use crate::context::HostContext;
+use crate::keeper::scope::is_machine_stopping;
 use lote_shared::hook;
 use lote_shared::model::{BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp};
 use lote_shared::protocol::host::HostMessage;
@@ -63,7 +64,11 @@ impl Rebooter {
 
         tracing::warn!("rebooting this machine, as an operator has asked");
         let limit = Duration::from_millis(REBOOT_WITHIN_MS);
-        hook::run(command, &[], limit).await.map_err(|how| format!("its reboot command {how}"))
+        let Err(how) = hook::run(command, &[], limit).await else { return Ok(()) };
+
+        // The shutdown may have ended the command that began it.
+        let is_stopping = tokio::task::spawn_blocking(is_machine_stopping).await.unwrap_or(false);
+        if is_stopping { Ok(()) } else { Err(format!("its reboot command {how}")) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Changes the start conditions of a job: its hold, its begin time and its dependencies.
 
-use crate::{Client, is_unknown_route, part};
+use crate::{Client, code_of, part};
 use anyhow::{Context, bail};
 use lote_shared::spec::{OtherJob, StartChange, StartConditions};
 use serde_json::json;
@@ -8,7 +8,7 @@ use serde_json::json;
 /// Makes the change; returns the conditions that the job had before.
 pub async fn change(client: &Client, job: &str, change: &StartChange) -> anyhow::Result<StartConditions> {
     match client.post(&format!("/lote/jobs/{}/start", part(job)), &json!(change)).await {
-        Err(error) if is_unknown_route(&error) => {
+        Err(error) if ["InvalidUri", "UnsupportedHttpVerb"].contains(&code_of(&error)) => {
             bail!(
                 "the coordinator is older than this `lote`; upgrade it, or use its own `lote` for the job {job}"
             )

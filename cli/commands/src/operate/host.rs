@@ -5,7 +5,8 @@ use crate::times;
 use anyhow::{Context, bail};
 use lote_api::hosts::{HostDetails, JobOnHost, RebootPhase, path};
 use lote_client::options::{ClientOptions, client};
-use lote_client::{Client, is_passing, is_unknown_route, members, part};
+use lote_client::refused::NO_ROUTE;
+use lote_client::{Client, code_of, is_passing, members, part};
 use lote_shared::model::REBOOT_WITHIN_MS;
 use lote_shared::{clock, words};
 use lote_terminal::output::{self, Column, one_line, or_dash};
@@ -29,7 +30,7 @@ pub async fn show(common: &ClientOptions, host: &str) -> anyhow::Result<()> {
 
 async fn fetch(client: &Client, host: &str) -> anyhow::Result<Value> {
     match client.get(&path(&part(host))).await {
-        Err(error) if is_unknown_route(&error) => {
+        Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
             bail!("the coordinator is older than this `lote`; upgrade it, or use `lote host list`")
         }
         answer => answer,

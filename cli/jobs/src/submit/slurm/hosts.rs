@@ -5,10 +5,15 @@ use lote_shared::typed::hostlist;
 
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn labels(text: &str) -> Result<Vec<String>, String> {
-    if let Some(letter) = text.chars().find(|letter| "[]*!".contains(*letter)) {
+    if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
         return Err(format!(
             "Invalid feature specification: `{letter}` has no equal here; write labels of hosts as `a&b`, `a|b` or `(a|b)&c`"
         ));
+    }
+
+    // Brackets ask for the same one of their labels on all nodes, which changes nothing for a single label.
+    if text.split('[').skip(1).any(|rest| rest.split(']').next().is_some_and(|inside| inside.contains('|'))) {
+        return Err("Invalid feature specification: `[a|b]` has no equal here; write `a|b`, which lets the nodes of a job differ, or one label".to_owned());
     }
 
     let mut all = Vec::new();
@@ -17,8 +22,10 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
     let mut has_open_choice = false;
     for letter in text.chars().filter(|letter| !letter.is_whitespace()) {
         match letter {
-            '(' => depth += 1,
-            ')' => depth = depth.checked_sub(1).ok_or("Invalid feature specification: `)` closes nothing")?,
+            '(' | '[' => depth += 1,
+            ')' | ']' => {
+                depth = depth.checked_sub(1).ok_or("Invalid feature specification: `)` closes nothing")?
+            }
             '&' | ',' if depth == 0 => all.push(std::mem::take(&mut one)),
             '&' | ',' => {
                 return Err("Invalid feature specification: in parentheses there is `|` alone".to_owned());
@@ -71,13 +78,14 @@ mod tests {
             ("fast", "fast"),
             ("a&gpu=a100", "a gpu=a100"),
             ("a,b", "a b"),
+            ("[a]&b", "a b"),
             ("a|b", "a|b"),
             ("(a|b)&(c)", "a|b c"),
         ] {
             assert_eq!(read(text).as_deref(), Ok(expected));
         }
         for (text, why) in [
-            ("[a|b]", "`[` has no equal"),
+            ("[a|b]", "write `a|b`"),
             ("a*2", "`*` has no equal"),
             ("a|b&c", "in parentheses beside"),
             ("(a&b)|c", "`|` alone"),

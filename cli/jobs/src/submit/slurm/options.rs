@@ -13,6 +13,7 @@ pub const OPTIONS: &[OptionSpec] = &[
     refused("bbf", ' ', Value, "there are no burst buffers"),
     works("begin", 'b', Value, "not before this time"),
     works("chdir", 'D', Value, "the folder where the job runs"),
+    same("cluster", "clusters", Value),
     ignored("cluster-constraint", ' ', Value, "there is one cluster"),
     ignored("clusters", 'M', Value, "there is one cluster"),
     works("comment", ' ', Value, "kept and shown"),

@@ -1,0 +1,144 @@
+//! Jobs and their steps as `sacct` prints them.
+
+use super::jobs::{ArrayPlace, expanded_streams, field, memory_per_node};
+use super::{exit_code, joined, limit, number, optional, plain_time, time};
+use crate::hostlist;
+use crate::record::Row;
+use crate::steps::{self, Step};
+use lote_jobs::submit::slurm::rare::PRIORITY_BASE;
+use serde_json::{Value, json};
+
+/// The type, name and id of a trackable resource.
+type TresKind = (&'static str, &'static str, u32);
+
+const CPU: TresKind = ("cpu", "", 1);
+const MEMORY: TresKind = ("mem", "", 2);
+const NODE: TresKind = ("node", "", 4);
+const BILLING: TresKind = ("billing", "", 5);
+const GPU: TresKind = ("gres", "gpu", 1_001);
+
+/// `steps` count towards the job's figures, and those in `shown` are also listed.
+pub fn job(row: &Row, steps: &[Step], shown: &[&Step]) -> Value {
+    let times = json!({
+        "submission": plain_time(Some(row.job.created)),
+        "eligible": plain_time(row.eligible()),
+        "start": plain_time(row.task.started),
+        "end": plain_time(row.task.ended),
+        "limit": limit(row.limit_s()),
+    });
+    let course = json!({
+        "state": { "current": [row.state.long()], "reason": row.reason.text() },
+        "hold": row.is_held(),
+        "priority": number(row.job.priority + PRIORITY_BASE),
+        "restart_cnt": row.task.requeues,
+        "exit_code": exit_code(row.exit()),
+        "derived_exit_code": exit_code(steps::worst_exit(steps)),
+        "time": joined([times, durations(row.elapsed(), steps::cpu_ms(row, steps))]),
+        "steps": shown.iter().map(|one| step(row, one)).collect::<Value>(),
+    });
+    joined([identity(row), course, resources(row), expanded_streams(row)])
+}
+
+fn identity(row: &Row) -> Value {
+    let array = ArrayPlace::of(row);
+    json!({
+        "job_id": row.own_number(),
+        "array": {
+            "job_id": array.job,
+            "task_id": optional(array.task),
+            "task": array.waiting_tasks,
+            "limits": { "max": { "running": { "tasks": array.throttle } } },
+        },
+        "name": row.job.name,
+        "user": row.job.user(),
+        "group": field(row, "groupname"),
+        "cluster": field(row, "cluster"),
+        "partition": row.job.pool,
+        "account": field(row, "account"),
+        "qos": field(row, "qos"),
+        "wckey": { "wckey": field(row, "wckey"), "flags": [] },
+        "comment": { "administrator": "", "job": field(row, "comment"), "system": row.system_comment().unwrap_or_default() },
+        "submit_line": row.job.order.command,
+        "working_directory": row.job.order.work_dir,
+    })
+}
+
+fn resources(row: &Row) -> Value {
+    let total = row.total();
+    let cpus = row.cpus().into();
+    let requested = tres(&[
+        (CPU, cpus),
+        (MEMORY, total.memory_mib),
+        (NODE, row.nodes().into()),
+        (BILLING, cpus),
+        (GPU, total.gpus.into()),
+    ]);
+    let (nodes, allocated) = if row.hosts().is_empty() {
+        ("None assigned".to_owned(), json!([]))
+    } else {
+        (row.host_list(), requested.clone())
+    };
+
+    json!({
+        "nodes": nodes,
+        "allocation_nodes": row.hosts().len(),
+        "constraints": field(row, "feature"),
+        "licenses": field(row, "licenses"),
+        "required": {
+            "CPUs": cpus,
+            "memory_per_cpu": optional(row.job.order.mem_per_cpu_mib),
+            "memory_per_node": memory_per_node(row),
+        },
+        "tres": { "requested": requested, "allocated": allocated },
+    })
+}
+
+fn step(row: &Row, step: &Step) -> Value {
+    let record = &step.record;
+    let times = json!({ "start": time(Some(record.started)), "end": time(step.ended) });
+    let allocated = tres(&[
+        (CPU, record.cpus.into()),
+        (MEMORY, step.memory_kib(row) / 1_024),
+        (NODE, record.nodes.into()),
+        (GPU, record.gpus.into()),
+    ]);
+
+    // Slurm calls the measured use `requested`, and counts it in milliseconds and bytes. Only the largest process is measured.
+    let cpu = (CPU, step.cpu_ms.0);
+    let peak = (MEMORY, step.peak_kib.unwrap_or(0).saturating_mul(1_024));
+    let measured = if record.tasks == 1 {
+        ["max", "min", "average", "total"].into_iter().map(|name| (name, tres(&[cpu, peak]))).collect()
+    } else {
+        let mean_cpu = (CPU, step.cpu_ms.0 / u64::from(record.tasks.max(1)));
+        json!({ "max": tres(&[peak]), "min": [], "average": tres(&[mean_cpu]), "total": tres(&[cpu]) })
+    };
+
+    json!({
+        "step": { "id": step.id_in(row), "name": record.name },
+        "state": [step.state.long()],
+        "exit_code": exit_code(step.exit),
+        "nodes": { "count": record.nodes, "range": record.hosts, "list": hostlist::expand(&record.hosts) },
+        "tasks": { "count": record.tasks },
+        "time": joined([times, durations(step.elapsed(row.now), step.cpu_ms)]),
+        "tres": { "allocated": allocated, "requested": measured },
+    })
+}
+
+/// Lists the amounts that are not zero.
+fn tres(amounts: &[(TresKind, u64)]) -> Value {
+    let amounts = amounts.iter().filter(|(_, count)| *count > 0);
+    amounts
+        .map(|((kind, name, id), count)| json!({ "type": kind, "name": name, "id": id, "count": count }))
+        .collect()
+}
+
+fn durations(elapsed_s: u64, (cpu_ms, kernel_ms): (u64, u64)) -> Value {
+    let exact = |ms: u64| json!({ "seconds": ms / 1_000, "microseconds": ms % 1_000 * 1_000 });
+    json!({
+        "elapsed": elapsed_s,
+        "suspended": 0,
+        "total": exact(cpu_ms),
+        "system": exact(kernel_ms),
+        "user": exact(cpu_ms.saturating_sub(kernel_ms)),
+    })
+}
