@@ -115,7 +115,7 @@ const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the
 const COMMAND_OF_RUN: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
-const EXAMPLES: [(&str, &str); 19] = [
+const EXAMPLES: [(&str, &str); 21] = [
     (
         "run",
         "lote run -- python3 train.py data.csv

@@ -144,7 +144,7 @@ fn for_cluster(action: Option<Action>) -> MessageHandling {
 
 /// The action that drains a host until an operator resumes it. Below cluster version 11 a drain has no reason.
 fn lasting_drain(cluster: &Cluster, host: HostKey, reason: &str) -> Option<Action> {
-    if cluster.has_lasting_drain(host) {
+    if cluster.stays_drained(host) {
         return None;
     }
     let with_reason = Action::HostFailed { host, reason: one_line(reason) };

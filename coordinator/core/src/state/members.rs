@@ -352,6 +352,9 @@ impl Cluster {
                 (self.meta.last_job.0 / JOBS_SKIPPED).saturating_add(2).saturating_mul(JOBS_SKIPPED);
             self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
         }
+        if !keeps {
+            self.cancel_reboots(step);
+        }
         if number > last {
             self.membership.last_member = number;
             step.put(keys::last_member(), &number);

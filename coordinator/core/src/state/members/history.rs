@@ -94,6 +94,9 @@ impl Cluster {
         };
 
         let mut events = Vec::from_iter(arrival);
+        if known.is_none() && self.membership.trusted.contains(&new.peer) {
+            events.push(HostEvent::Trusted(true));
+        }
         if known.is_none_or(|known| known.software != new.software) {
             events.push(HostEvent::Software(printable(&new.software, REPORTED_NAME_MAX)));
         }

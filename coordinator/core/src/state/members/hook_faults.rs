@@ -177,7 +177,7 @@ impl Cluster {
                 self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, &reason)));
             }
             None => {
-                let plan = faults.displaced_plan.take().map(|plan| plan.as_of(step.now));
+                let plan = faults.displaced_plan.take().map(|plan| plan.restored_at(step.now));
                 self.replace_drain(step, host, plan);
                 for node in std::mem::take(&mut faults.disabled_nodes) {
                     // Ignore the refusal for a node that has left or is still disabled.

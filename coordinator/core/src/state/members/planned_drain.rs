@@ -2,7 +2,6 @@
 //! ends before the drain begins.
 
 use super::history::HostEvent;
-use super::reboots::PendingReboot;
 use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::index::Deadline;
 use crate::state::keys;
@@ -34,7 +33,7 @@ impl PlannedDrain {
     }
 
     /// A drain that was set aside, as it applies at this time.
-    pub(super) fn as_of(self, now: Timestamp) -> PlannedDrain {
+    pub(super) fn restored_at(self, now: Timestamp) -> PlannedDrain {
         PlannedDrain { has_begun: self.at <= now, ..self }
     }
 }
@@ -62,10 +61,8 @@ impl Cluster {
         let drain =
             PlannedDrain { at: at.max(step.now), reason: reason.to_owned(), has_begun, is_fault: false };
         if let Some(host) = self.peers.get(peer).copied()
-            && let Some(reboot) = self.pending_reboot(host)
+            && self.drain_after_reboot(step, host, &drain)
         {
-            let reboot = PendingReboot { order: reboot.order, drain_afterwards: Some(drain) };
-            self.store_reboot(step, host, reboot);
             return Ok(Outcome::Done);
         }
 
@@ -110,13 +107,18 @@ impl Cluster {
         host: HostKey,
         reason: &str,
     ) -> Reply {
-        if self.has_lasting_drain(host) {
+        if self.stays_drained(host) {
             return Err(RefusalCode::Fenced.into());
         }
+        let drain = PlannedDrain::for_fault(step.now, reason);
+        if self.drain_after_reboot(step, host, &drain) {
+            return Ok(Outcome::Done);
+        }
+
         let peer = self.host(host).ok_or(RefusalCode::Fenced)?.peer.clone();
         self.maintain_host(step, &peer, true)?;
         self.forget_hook_faults(step, host);
-        self.set_drain(step, host, Some(PlannedDrain::for_fault(step.now, reason)));
+        self.set_drain(step, host, Some(drain));
         Ok(Outcome::Done)
     }
 

@@ -7,7 +7,7 @@
 //! | the worker reports another boot | the host is resumed |
 //! | the reboot command fails | the host stays drained, as a fault |
 //! | an operator resumes or removes the host | the request ends |
-//! | an operator drains the host before the reboot ends | that drain applies after the reboot |
+//! | an operator or a failed epilog drains the host before the reboot ends | that drain applies after the reboot |
 
 use super::history::HostEvent;
 use super::planned_drain::PlannedDrain;
@@ -165,10 +165,7 @@ impl Cluster {
         }
         match report {
             BootReport::Running(boot) => self.note_boot(step, host, boot),
-            BootReport::RebootFailed { reason, .. } => {
-                self.take_reboot(step, host);
-                self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, reason)));
-            }
+            BootReport::RebootFailed { reason, .. } => self.fail_reboot(step, host, reason),
         }
         Ok(Outcome::Done)
     }
@@ -188,12 +185,45 @@ impl Cluster {
         let was_requested = reboot.as_ref().is_some_and(|reboot| reboot.order.is_some());
         self.note_host_event(step, host, HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested });
         if let Some(reboot) = reboot {
-            let drain = reboot.drain_afterwards.map(|drain| drain.as_of(step.now));
+            let drain = reboot.drain_afterwards.map(|drain| drain.restored_at(step.now));
             self.replace_drain(step, host, drain);
         }
     }
 
-    pub(super) fn store_reboot(&mut self, step: &mut Step, host: HostKey, reboot: PendingReboot) {
+    /// Called after a restore or recovery, because an operator may have taken a request back in the state that was lost.
+    pub(super) fn cancel_reboots(&mut self, step: &mut Step) {
+        while let Some(host) = self.reboots.keys().next().copied() {
+            self.fail_reboot(step, host, "its reboot was cancelled by a restore of the cluster");
+        }
+    }
+
+    fn fail_reboot(&mut self, step: &mut Step, host: HostKey, reason: &str) {
+        self.take_reboot(step, host);
+        self.replace_drain(step, host, Some(PlannedDrain::for_fault(step.now, reason)));
+    }
+
+    /// Sets a drain aside until the host has rebooted. Returns false if no reboot is pending.
+    pub(super) fn drain_after_reboot(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        drain: &PlannedDrain,
+    ) -> bool {
+        let Some(reboot) = self.pending_reboot(host) else { return false };
+        let reboot = PendingReboot { order: reboot.order, drain_afterwards: Some(drain.clone()) };
+        self.store_reboot(step, host, reboot);
+        true
+    }
+
+    /// Whether the host stays drained until an operator resumes it, even after a pending reboot.
+    pub fn stays_drained(&self, host: HostKey) -> bool {
+        match self.pending_reboot(host) {
+            Some(reboot) => reboot.drain_afterwards.as_ref().is_some_and(|drain| drain.has_begun),
+            None => self.has_lasting_drain(host),
+        }
+    }
+
+    fn store_reboot(&mut self, step: &mut Step, host: HostKey, reboot: PendingReboot) {
         step.put(keys::reboot(host), &reboot);
         self.reboots.insert(host, reboot);
     }

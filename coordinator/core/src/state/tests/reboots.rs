@@ -65,11 +65,12 @@ fn a_machine_reboots_once_and_only_when_idle() {
 }
 
 #[test]
-fn resuming_or_removing_a_host_ends_the_request() {
+fn resuming_removing_or_restoring_ends_the_request() {
     let peer = peer(&world());
     for action in [
         Action::HostMaintain { peer: peer.clone(), begins: false },
         Action::HostDrain { peer, forced: false },
+        Action::CoordinatorFounded { admission: coordinator("restored"), member: 9 },
     ] {
         let mut w = world();
         request(&mut w).unwrap();
@@ -93,6 +94,11 @@ fn later_drains_outlast_the_reboot() {
     assert!(is_issued(&mut w));
     boot(&mut w, 3);
     assert!(w.cluster.has_lasting_drain(HOST));
+
+    request(&mut w).unwrap();
+    w.ok(Action::HostFailed { host: HOST, reason: "its epilog failed".to_owned() });
+    boot(&mut w, 4);
+    assert!(w.cluster.planned_drain(HOST).unwrap().is_fault);
 }
 
 #[test]
