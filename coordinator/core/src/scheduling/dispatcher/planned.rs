@@ -124,13 +124,7 @@ impl Dispatcher {
         self.look_for_successors(cluster);
         let plan = self.planned(now, cluster, view);
         let mut chunks = self.start_planned(cluster, plan.starts, decisions);
-        if !self.eager.is_empty() || !self.successors.is_empty() {
-            let waiting = cluster.first_waiting_jobs();
-            self.recall_successors(now, cluster, &waiting, decisions);
-            if let [only] = waiting[..] {
-                self.send_ahead(cluster, view, only, &mut chunks);
-            }
-        }
+        self.plan_successors(now, cluster, view, &mut chunks, decisions);
         propose(chunks, decisions);
     }
 

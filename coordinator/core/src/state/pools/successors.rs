@@ -1,22 +1,25 @@
 //! Successors: tasks that are prefetched to a full node of a per-machine pool, and take over the resources of a task that ends there.
 //!
 //! Without successors, every short task waits for a round trip to the leader before it starts. A node starts a task only when a slot is
-//! free, so successors are safe if any set of tasks that fills the slots also fits the machine. This holds for one-core tasks of a single
-//! job that has the machine to itself. Successors count towards the machine's claims, but they block other tasks only until they are
-//! recalled.
+//! free, so successors are safe if any set of tasks that fills the slots also fits the machine. This holds for one-core tasks that
+//! have the machine to themselves, if none claims more than one slot's part of its memory. Successors count towards the machine's claims,
+//! but they block other tasks only until they are recalled.
 
 use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
 use crate::state::query::ReadyPool;
 use crate::state::records::TaskRecord;
+use crate::state::version::ClusterVersion;
 use lote_types::model::{HostKey, JobKey, NodeKey, PoolKey, Resources, TaskKey};
+use smallvec::SmallVec;
+use std::cmp::Reverse;
 
 impl Cluster {
     /// Whether the task may be assigned to the node even if the machine has no room left.
     pub(in crate::state) fn may_wait_on_node(&self, job: &Job, task: &TaskRecord, node: &Node) -> bool {
-        let (needs, host) = (job.needs(task), node.record.host);
-        let Some(claim) = self.claimed_on(job, task.key, needs, node) else { return false };
+        let host = node.record.host;
+        let Some(claim) = self.claim_of_one_slot(job, task, node) else { return false };
         let is_plain = self.has_new_claims(job)
             && job.limits().is_empty()
             // Do not prefetch a run-once task: if the host is lost, the task would have to fail, because it might have started.
@@ -26,25 +29,60 @@ impl Cluster {
             && !job.request().is_some_and(|demand| demand.is_exclusive)
             && !self.has_grown(task.key);
         is_plain
-            && (claim.cores, claim.gpus, needs.slots(node.record.slots)) == (1, 0, 1)
             && self.is_of_machines(node.record.pool)
             && self.planned_drain(host).is_none()
-            && claim.times(node.record.slots.into()).fit_in(&self.supplies.has(host))
-            && self.supplies.taken_on(host, &TakenResources::default()) == claim.times(node.held.len())
             && node.subtasks.is_empty()
-            && node.held.iter().all(|held| job.held.contains(held))
+            && self.sum_of_slot_claims(node, (job, claim))
+                == Some(self.supplies.taken_on(host, &TakenResources::default()))
+    }
+
+    /// The task's claim, if the machine could run such a task in each slot of the node.
+    fn claim_of_one_slot(&self, job: &Job, task: &TaskRecord, node: &Node) -> Option<Resources> {
+        let needs = job.needs(task);
+        let slots = node.record.slots;
+        let claim = self.claimed_on(job, task.key, needs, node)?;
+
+        let fits = (claim.cores, claim.gpus, needs.slots(slots)) == (1, 0, 1)
+            && claim.times(slots.into()).fit_in(&self.supplies.has(node.record.host));
+        fits.then_some(claim)
+    }
+
+    /// What the node's tasks would claim if each took one slot. A larger task, or a task of another pool, makes the machine's real claims
+    /// exceed this sum. `own` is the successor's job with its claim; below cluster version 12, the node may hold no other job.
+    fn sum_of_slot_claims(&self, node: &Node, own: (&Job, Resources)) -> Option<Resources> {
+        let mut jobs: SmallVec<[(&Job, Resources); 4]> = SmallVec::from_slice(&[own]);
+        let mut sum = Resources::default();
+        for key in node.held.iter() {
+            if let Some((_, claim)) = jobs.iter().find(|(job, _)| job.held.contains(key)) {
+                sum = sum.plus(claim);
+                continue;
+            }
+            if self.version() < ClusterVersion::V12 || self.has_grown(key) {
+                return None;
+            }
+
+            let task = self.tasks.get(key)?;
+            let job = self.jobs.get(&task.job)?;
+            let claim = self.claim_of_one_slot(job, task, node)?;
+            jobs.push((job, claim));
+            sum = sum.plus(&claim);
+        }
+        Some(sum)
     }
 
     /// The maximum resources that the tasks on a host's machine can use at one time. Prefetched tasks that wait for a slot do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
-            let claims: Vec<_> =
-                self.claims_on_node(node.key).map(|(task, claim)| (task.job, claim.resources)).collect();
-            let has_successors = self.is_of_machines(node.pool)
-                && claims.iter().all(|claim| *claim == claims[0] && claim.1.cores == 1);
-            let running = if has_successors { node.slots.into() } else { claims.len() };
-            claims.iter().take(running).fold(sum, |sum, (_, claim)| sum.plus(claim))
+            let mut claims: Vec<_> =
+                self.claims_on_node(node.key).map(|(_, claim)| claim.resources).collect();
+            if self.is_of_machines(node.pool)
+                && claims.iter().all(|claim| (claim.cores, claim.gpus) == (1, 0))
+            {
+                claims.sort_by_key(|claim| Reverse(claim.memory_mib));
+                claims.truncate(node.slots.into());
+            }
+            claims.iter().fold(sum, |sum, claim| sum.plus(claim))
         })
     }
 
@@ -53,12 +91,12 @@ impl Cluster {
         self.pools.values().filter(|pool| pool.record.spec.follows_machines).map(|pool| pool.record.key)
     }
 
-    /// The first two jobs that wait for machines, in any pool.
-    pub fn first_waiting_jobs(&self) -> Vec<JobKey> {
+    /// At most `max` of the jobs that wait for machines, in any pool.
+    pub fn first_waiting_jobs(&self, max: usize) -> Vec<JobKey> {
         let groups = self
             .planned_pools()
             .flat_map(|view| view.shapes().filter(move |(_, shape, _)| view.claims(shape)));
-        groups.flat_map(|(.., jobs)| jobs.in_order()).map(|ready| ready.job).take(2).collect()
+        groups.flat_map(|(.., jobs)| jobs.in_order()).map(|ready| ready.job).take(max).collect()
     }
 }
 

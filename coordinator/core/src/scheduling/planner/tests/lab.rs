@@ -276,6 +276,16 @@ impl Lab {
         }
     }
 
+    /// Ends all running tasks after `ms`, however long they were meant to run.
+    pub fn end_all_after(&mut self, ms: u64) {
+        self.w.pass_ms(ms);
+        for (_, node, attempt) in std::mem::take(&mut self.ends) {
+            self.w.exit(node, attempt, 0);
+            self.start_queued(node);
+        }
+        self.dispatch();
+    }
+
     fn dispatch(&mut self) {
         loop {
             self.act_as_hosts();

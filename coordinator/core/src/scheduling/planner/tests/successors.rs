@@ -53,7 +53,7 @@ fn no_task_is_sent_ahead_if_the_slots_of_its_node_would_let_too_many_start() {
 }
 
 #[test]
-fn the_state_refuses_a_successor_behind_the_task_of_another_job() {
+fn the_state_refuses_a_successor_behind_a_task_of_several_cores() {
     let mut lab = Lab::new(&[size(4, 0)]);
     lab.ask_ahead(6);
     lab.submit("other", Ask::of("ben", size(2, 0)).runs(9));
@@ -62,4 +62,53 @@ fn the_state_refuses_a_successor_behind_the_task_of_another_job() {
     let (node, job) = (lab.w.nodes("main")[0], lab.w.job_record("sweep").key);
     let tasks = lab.w.cluster.tasks_ready(job, Default::default()).map(|task| task.key).collect();
     assert_eq!(lab.w.ok(Action::Assign { node, tasks }), crate::state::Outcome::Assigned(Vec::new()));
+}
+
+/// Anna's and Ben's sweeps, after a first round of tasks that took `ms`.
+fn lab_with_two_sweeps(of_ben: Resources, ms: u64) -> Lab {
+    let mut lab = Lab::new(&[size(4, 1)]);
+    lab.ask_ahead(6);
+    lab.add("anna", Ask::of("anna", size(1, 0)).tasks(200));
+    lab.submit("ben", Ask::of("ben", of_ben).tasks(200));
+    assert_eq!(lab.successors(), 0, "the tasks' lengths are not known yet");
+
+    lab.end_all_after(ms);
+    lab.check();
+    lab
+}
+
+#[test]
+fn two_people_with_short_tasks_share_the_queue_of_a_node_evenly() {
+    let mut lab = lab_with_two_sweeps(Resources { memory_mib: 100, ..size(1, 0) }, 5);
+    for _ in 0..48 {
+        assert_eq!(lab.successors(), 6);
+        lab.end_all_after(5);
+    }
+    lab.check();
+
+    let (of_anna, of_ben) = (lab.starts("anna").len(), lab.starts("ben").len());
+    assert!(of_anna + of_ben == 200 && of_anna.abs_diff(of_ben) <= 4, "{of_anna} and {of_ben}");
+}
+
+#[test]
+fn no_job_gets_successors_while_one_waits_with_long_or_large_tasks() {
+    let much_memory = Resources { memory_mib: 9_000, ..size(1, 0) };
+    for (of_ben, ms) in [(size(1, 0), 5_000), (size(2, 0), 5), (size(1, 1), 5), (much_memory, 5)] {
+        assert_eq!(lab_with_two_sweeps(of_ben, ms).successors(), 0, "{of_ben}, {ms} ms");
+    }
+}
+
+#[test]
+fn the_successors_of_two_jobs_return_when_a_third_waits() {
+    for fails_over in [false, true] {
+        let mut lab = lab_with_two_sweeps(size(1, 0), 5);
+        if fails_over {
+            lab.fail_over();
+        }
+        lab.submit("large", Ask::of("cleo", size(4, 0)));
+        assert_eq!(lab.successors(), 0);
+
+        lab.end_all_after(5);
+        assert_eq!(lab.starts("large").len(), 1);
+    }
 }
