@@ -2,6 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the real clock")]
 
+#[path = "keeper/other_users.rs"]
+mod other_users;
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
 
@@ -246,38 +248,6 @@ async fn what_cannot_be_started_says_why() {
     bench.exit("j").await;
     bench.spawn("j", &["true"]);
     assert_eq!(bench.failure("j").await.0, SpawnError::Refused);
-    bench.shut_down().await;
-}
-
-#[tokio::test]
-async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_start() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
-    let mut bench = Bench::new().await;
-    std::fs::write(bench.path("script"), "#!/no/such/interpreter\n").unwrap();
-    for path in [bench.path(""), bench.path("script")] {
-        std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
-    }
-    let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
-    let looks = "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
-    // Failing spawns alternate with successful ones, and all share the keeper's memory.
-    for number in 0..50 {
-        for (key, arguments) in
-            [(format!("runs{number}"), &["sh", "-c", looks][..]), (format!("fails{number}"), &["./script"])]
-        {
-            let request = bench.request(&key, arguments, &[("PATH", "/usr/bin:/bin")]);
-            bench.start(ProcessSpec { credentials, ..request });
-        }
-    }
-    for number in 0..50 {
-        let (key, none) = (format!("runs{number}"), "0000000000000000");
-        assert_eq!(bench.exit(&key).await.exit_code, 128 + 13, "what we ignore it need not");
-        let expected = format!("1000001\n1000002 1000003\nSigBlk:\t{none}\n4\n");
-        assert_eq!(bench.read(&format!("{key}.out")), expected);
-        let failure = bench.failure(&format!("fails{number}")).await;
-        assert!(failure.1.contains("interpreter does not exist"), "{failure:?}");
-    }
     bench.shut_down().await;
 }
 

@@ -14,7 +14,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
@@ -198,7 +198,8 @@ fn start(config: &KeeperConfig, in_scope: bool, boot: Option<u64>) -> Result<std
 }
 
 async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
-    let (mut reading, mut writing) = stream.into_split();
+    let (reading, mut writing) = stream.into_split();
+    let mut reading = BufReader::new(reading);
     writing.write_all(&greeting::frame()?).await?;
 
     let mut hello = None;
@@ -244,7 +245,7 @@ async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
     }
 }
 
-async fn read(stream: &mut OwnedReadHalf) -> Result<Option<Vec<Event>>, Error> {
+async fn read(stream: &mut BufReader<OwnedReadHalf>) -> Result<Option<Vec<Event>>, Error> {
     let mut prefix = [0_u8; 4];
     match stream.read_exact(&mut prefix).await {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -255,7 +256,7 @@ async fn read(stream: &mut OwnedReadHalf) -> Result<Option<Vec<Event>>, Error> {
     Ok(Some(wire::decode(&body)?))
 }
 
-async fn read_events(mut stream: OwnedReadHalf, events: mpsc::Sender<Vec<Event>>) {
+async fn read_events(mut stream: BufReader<OwnedReadHalf>, events: mpsc::Sender<Vec<Event>>) {
     loop {
         match read(&mut stream).await {
             Ok(Some(batch)) => {

@@ -39,11 +39,11 @@ pub mod removal;
 mod requests;
 pub mod scope;
 pub mod setup;
+mod shared_memory;
 mod shutdown;
 mod sockets;
 pub mod spawn;
 mod spawners;
-pub mod starters;
 mod startup;
 pub mod sys;
 mod table;
@@ -115,9 +115,9 @@ struct Keeper {
     id: String,
     null: File,
     groups: Option<Groups>,
-    starters: starters::Starters,
     state: Mutex<State>,
     spawner: Condvar,
+    setup_watcher: Condvar,
     writer: Condvar,
     warden: Condvar,
     reaper: Condvar,

@@ -1,8 +1,8 @@
 //! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts (its module `folders`).
 //!
-//! A keeper that is not root needs a user namespace, which a multi-threaded process cannot create. So a short-lived forked child mounts,
-//! and the keeper opens the child's namespaces. The child must not allocate or lock, so [`NamespacePlan::carry_out`] prepares every string
-//! beforehand.
+//! Root mounts on a short-lived thread, because a fork takes as long as a short task. Any other keeper needs a user namespace, which a
+//! multi-threaded process cannot create. There a forked child mounts, and the keeper opens the child's namespaces. The child must not
+//! allocate or lock, so every string is prepared beforehand.
 
 #![allow(unsafe_code)]
 
@@ -16,15 +16,21 @@ use serde::{Deserialize, Serialize};
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
+use std::sync::mpsc::sync_channel;
+use std::thread;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 #[doc(hidden)]
 pub use {MountStep as Step, NamespacePlan as Plan};
 
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
+/// A thread that hangs cannot be ended, so their number is limited.
+static MOUNTERS: Semaphore = Semaphore::const_new(1_024);
+const NO_ANSWER: &str = "a file system on the folder's path does not answer";
 const HARMLESS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +81,23 @@ fn check(result: libc::c_long) -> Result<()> {
     }
 }
 
+fn unshare(kinds: libc::c_int) -> Result<()> {
+    // SAFETY: a plain system call on a number; no caller unshares its descriptors.
+    check(unsafe { libc::unshare(kinds) }.into())
+}
+
+/// Moves the calling process into new user and mount namespaces. `maps` are the files to write there, each with its text.
+fn enter_user_namespace(maps: &[(&CStr, String)]) -> Result<()> {
+    // Make the process dumpable, or the files in `/proc/self` would belong to root.
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+    unshare(libc::CLONE_NEWNS | libc::CLONE_NEWUSER)?;
+
+    for (path, text) in maps {
+        rustix::io::write(rustix::fs::open(*path, OFlags::WRONLY, Mode::empty())?, text.as_bytes())?;
+    }
+    Ok(())
+}
+
 impl NamespacePlan {
     /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user with its supplementary groups.
     pub fn carry_out(
@@ -82,30 +105,66 @@ impl NamespacePlan {
         within: Option<&Namespaces>,
         user: Option<(Credentials, &[u32])>,
     ) -> io::Result<Namespaces> {
-        let own = |id: u32| format!("{id} {id} 1");
-        let maps = (!geteuid().is_root()).then(|| {
-            [
-                (c"/proc/self/setgroups", "deny".to_owned()),
-                (c"/proc/self/uid_map", own(geteuid().as_raw())),
-                (c"/proc/self/gid_map", own(getegid().as_raw())),
-            ]
-        });
+        if geteuid().is_root() {
+            self.mount_on_thread(within, user)
+        } else if within.is_none() && user.is_none() {
+            self.mount_in_child()
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
+    }
+
+    fn mount_on_thread(
+        &self,
+        within: Option<&Namespaces>,
+        user: Option<(Credentials, &[u32])>,
+    ) -> io::Result<Namespaces> {
+        let permit = MOUNTERS
+            .try_acquire()
+            .map_err(|_| io::Error::other("too many earlier mounts hang on this machine"))?;
+        let plan = self.clone();
+        let within = within.map(|within| within.mount.try_clone()).transpose()?;
         let user = user.map(|(credentials, groups)| (credentials, [groups, &[credentials.also]].concat()));
+        let mount_all = move || {
+            let _permit = permit;
+            if let Some(within) = within {
+                // A thread can enter a mount namespace only with a working directory of its own.
+                unshare(libc::CLONE_FS)?;
+                rustix::thread::move_into_link_name_space(within.as_fd(), None)?;
+            }
+            unshare(libc::CLONE_NEWNS)?;
+
+            let mount = File::open("/proc/thread-self/ns/mnt")?;
+            plan.mount(user.as_ref())?;
+            Ok(Namespaces { user: None, mount, unmount: None })
+        };
+
+        let (answer, answers) = sync_channel(1);
+        thread::Builder::new().name("mounter".into()).spawn(move || _ = answer.send(mount_all()))?;
+        answers.recv_timeout(MOUNT_WITHIN).map_err(|_| io::Error::other(NO_ANSWER))?
+    }
+
+    fn mount_in_child(&self) -> io::Result<Namespaces> {
+        let own = |id: u32| format!("{id} {id} 1");
+        let maps = [
+            (c"/proc/self/setgroups", "deny".to_owned()),
+            (c"/proc/self/uid_map", own(geteuid().as_raw())),
+            (c"/proc/self/gid_map", own(getegid().as_raw())),
+        ];
         let (mut ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(MOUNT_WITHIN))?;
+
         // SAFETY: the child makes only plain system calls on memory that was prepared before, and never returns.
         let child = unsafe { libc::fork() };
         check(child.into())?;
         let Some(child) = Pid::from_raw(child) else {
-            let is_inside = within.is_none_or(Namespaces::enter);
             // SAFETY: as above. The child must not hold the keeper's lock and sockets. The child exits at the latest when the keeper closes
             // its end of their connection.
             unsafe {
                 libc::dup2(theirs.as_raw_fd(), 0);
                 libc::close(ours.as_raw_fd());
                 libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32);
-                let mounted =
-                    if is_inside { self.mount(maps.as_ref(), user.as_ref()) } else { Err(Errno::PERM) };
+                let mounted = enter_user_namespace(&maps).and_then(|()| self.mount(None));
                 let mut code = mounted.err().map_or(0, Errno::raw_os_error).to_ne_bytes();
                 libc::write(0, code.as_ptr().cast(), code.len());
                 libc::read(0, code.as_mut_ptr().cast(), 1);
@@ -113,18 +172,19 @@ impl NamespacePlan {
             }
         };
         drop(theirs);
+
         let mut code = [0; 4];
         if let Err(error) = ours.read_exact(&mut code) {
             if error.kind() == io::ErrorKind::WouldBlock {
                 rustix::process::kill_process(child, Signal::KILL)?;
             }
-            return Err(io::Error::other("a file system on the folder's path does not answer"));
+            return Err(io::Error::other(NO_ANSWER));
         }
+
         let open = |kind: &str| File::open(format!("/proc/{}/ns/{kind}", child.as_raw_nonzero()));
         let made = match i32::from_ne_bytes(code) {
-            0 => open("mnt").and_then(|mount| {
-                Ok(Namespaces { mount, unmount: None, user: maps.map(|_| open("user")).transpose()? })
-            }),
+            0 => open("mnt")
+                .and_then(|mount| Ok(Namespaces { mount, unmount: None, user: Some(open("user")?) })),
             errno => Err(io::Error::from_raw_os_error(errno)),
         };
         ours.shutdown(std::net::Shutdown::Both)?;
@@ -133,21 +193,8 @@ impl NamespacePlan {
         made
     }
 
-    fn mount(
-        &self,
-        maps: Option<&[(&CStr, String); 3]>,
-        user: Option<&(Credentials, Vec<u32>)>,
-    ) -> Result<()> {
-        let kinds = libc::CLONE_NEWNS | if maps.is_some() { libc::CLONE_NEWUSER } else { 0 };
-        if maps.is_some() {
-            // Make the process dumpable, or the files in `/proc/self` would belong to root.
-            rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
-        }
-        // SAFETY: a plain system call on a number.
-        check(unsafe { libc::unshare(kinds) }.into())?;
-        for (path, text) in maps.into_iter().flatten() {
-            rustix::io::write(rustix::fs::open(*path, OFlags::WRONLY, Mode::empty())?, text.as_bytes())?;
-        }
+    /// The calling thread must be in a mount namespace of its own, and keeps the user's rights to files.
+    fn mount(&self, user: Option<&(Credentials, Vec<u32>)>) -> Result<()> {
         mount::mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
         rustix::process::chdir(&self.stage)?;
         for (options, target) in &self.overlays {

@@ -1,7 +1,7 @@
 //! Carries out a [`UserSetup`] in the new process, after the switch to the task's user and before `exec`.
 //!
 //! The steps access the user's paths, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
-//! process is forked, or it blocks only a dedicated thread ([`super::starters`]). The process must not allocate or lock, so [`PreparedSetup::new`]
+//! process is forked, or it blocks only its own thread ([`super::spawners`]). The process must not allocate or lock, so [`PreparedSetup::new`]
 //! prepares every string beforehand.
 
 #![allow(unsafe_code)]

@@ -158,12 +158,15 @@ fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
         return options.open(path);
     }
 
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
     // Append, so that writes do not overwrite each other if the task reopens the file as `/dev/stdout`.
-    let file = options.create_new(true).mode(0o644).custom_flags(libc::O_APPEND).open(path)?;
+    options.create_new(true).mode(0o644).custom_flags(libc::O_APPEND);
+    let file = match options.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            std::fs::remove_file(path)?;
+            options.open(path)?
+        }
+        opened => opened?,
+    };
 
     // Give the file to the task's user, or the process could not open `/dev/stdout`.
     if let Some(owner) = spec.credentials {

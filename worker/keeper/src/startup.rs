@@ -8,8 +8,7 @@ use super::table::Table;
 use super::wire::Exit;
 use super::{BOOT_VARIABLE, Keeper, SOCKET, State};
 use super::{
-    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, starters, sys, terminals,
-    tree, warden,
+    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, sys, terminals, tree, warden,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -142,7 +141,7 @@ fn open(directory: &Path) -> Result<Keeper, Error> {
             .map_err(context("open /dev/null"))?,
         groups,
         state: Mutex::new(state),
-        starters: starters::Starters::default(),
+        setup_watcher: Condvar::new(),
         spawner: Condvar::new(),
         writer: Condvar::new(),
         warden: Condvar::new(),
@@ -161,6 +160,7 @@ fn start_threads(keeper: &Arc<Keeper>) -> Result<(), Error> {
 
     let spawners = thread::available_parallelism().map_or(1, usize::from).min(4);
     keeper.add_spawners(&mut keeper.lock(), spawners).map_err(context("start a thread"))?;
+    start_thread(keeper, "setups", spawners::watch_setups)?;
     start_thread(keeper, "warden", warden::run)?;
     start_thread(keeper, "meter", meter::run)?;
     start_thread(keeper, "mover", cores::run_mover)?;

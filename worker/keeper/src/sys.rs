@@ -328,8 +328,23 @@ struct ChildContext<'a> {
     groups: &'a [u32],
     arguments: &'a [*mut libc::c_char],
     environment: &'a [*mut libc::c_char],
+    changed_signals: &'a [libc::c_int],
     /// The `errno` of a failed start; 0 on success.
     failure: i32,
+}
+
+/// The signals that the keeper handles or ignores. It changes none after its start, and resetting all would take 62 calls for each task.
+fn changed_signals() -> &'static [libc::c_int] {
+    static FOUND: OnceLock<Vec<libc::c_int>> = OnceLock::new();
+    let is_changed = |signal: &libc::c_int| {
+        let mut action = MaybeUninit::<libc::sigaction>::zeroed();
+        // SAFETY: without a new action the call only fills in the buffer, and zeroes are a valid `sigaction`.
+        unsafe {
+            libc::sigaction(*signal, ptr::null(), action.as_mut_ptr());
+            action.assume_init().sa_sigaction != libc::SIG_DFL
+        }
+    };
+    FOUND.get_or_init(|| (1..=libc::SIGRTMAX()).filter(is_changed).collect())
 }
 
 fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
@@ -337,8 +352,14 @@ fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
     groups.extend(&call.spec.supplementary_groups);
     let arguments = pointers(call.arguments);
     let environment = pointers(call.environment);
-    let mut context =
-        ChildContext { call, groups: &groups, arguments: &arguments, environment: &environment, failure: 0 };
+    let mut context = ChildContext {
+        call,
+        groups: &groups,
+        arguments: &arguments,
+        environment: &environment,
+        changed_signals: changed_signals(),
+        failure: 0,
+    };
 
     let group = call.control_group;
     if call.setup.is_some() && call.pid_slot.is_none() {
@@ -497,8 +518,8 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
     // SAFETY: plain system calls on valid descriptors, strings and pointers.
     unsafe {
         libc::setsid();
-        for signal in 1..=libc::SIGRTMAX() {
-            libc::signal(signal, libc::SIG_DFL);
+        for signal in context.changed_signals {
+            libc::signal(*signal, libc::SIG_DFL);
         }
         let mut none = MaybeUninit::uninit();
         libc::sigemptyset(none.as_mut_ptr());
