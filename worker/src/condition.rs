@@ -39,10 +39,14 @@ pub async fn report(host: Arc<HostContext>, roots: Roots) {
     }
 }
 
+/// Short tasks change the free cores hundreds of times a second, and each message would wake the keeper.
+const SHARE_CORES_PAUSE: Duration = Duration::from_millis(50);
+
 pub async fn share_cores(host: Arc<HostContext>) {
     let mut cores = host.machine.shared_cores();
     cores.mark_changed();
     while host.keeper_features.has_confinement() && cores.changed().await.is_ok() {
         host.ask_keeper(Request::ShareCores(cores.borrow_and_update().clone()));
+        tokio::time::sleep(SHARE_CORES_PAUSE).await;
     }
 }

@@ -167,6 +167,15 @@ impl Folders {
         }
     }
 
+    /// Removes a stage in which the task wrote nothing. The next task does not wait for that, as it gains no room.
+    fn remove_untouched(&self, stage: &Stage) {
+        let discarded = self.discarded_name();
+        match fs::rename(&stage.0, &discarded) {
+            Ok(()) => _ = tokio::task::spawn_blocking(move || remove_tree(&discarded)),
+            Err(_) => stage.remove(),
+        }
+    }
+
     /// Reads the list of the files with which the stage's attempt started. Blocking.
     fn base_of(&self, stage: &Stage) -> io::Result<Base> {
         Base::of(&self.root.join(LAYOUTS).join(stage.layouts()?.first().ok_or(io::ErrorKind::NotFound)?))

@@ -55,6 +55,10 @@ impl Folders {
             }
             return Ok(None);
         }
+        if fallback.snapshot.sync.is_empty() && !stage.may_have_changes() {
+            self.remove_untouched(stage);
+            return Ok(None);
+        }
 
         Ok(Some(stage.record().unwrap_or_else(|_| {
             fallback.environments = self.environments_among(&stage.layouts().unwrap_or_default());

@@ -46,6 +46,8 @@ const START_WAITS_MS: u64 = 200;
 const FLUSH_AFTER_MS: u64 = 2;
 /// How long reports are batched while queued tasks keep the slots busy: saving a message is then worth the delay.
 const FLUSH_AFTER_BUSY_MS: u64 = 8;
+/// How long reports are batched while more than half of the prefetched tasks are left. Each message costs the leader two syncs.
+const FLUSH_AFTER_STOCKED_MS: u64 = 30;
 /// A batch of reports is sent at once when it reaches this size.
 const FLUSH_AT_COUNT: usize = 256;
 /// The shortest interval between sweeps for expired directories.
@@ -598,7 +600,13 @@ impl NodeMachine {
     }
 
     fn flush_due_ms(&self) -> u64 {
-        self.flushed_ms + if self.queue.is_empty() { FLUSH_AFTER_MS } else { FLUSH_AFTER_BUSY_MS }
+        let prefetch = self.told_slots.saturating_sub(self.grant.slots.into()) as usize;
+        let pause_ms = match self.queue.len() {
+            0 => FLUSH_AFTER_MS,
+            queued if prefetch > 0 && queued > prefetch / 2 => FLUSH_AFTER_STOCKED_MS,
+            _ => FLUSH_AFTER_BUSY_MS,
+        };
+        self.flushed_ms + pause_ms
     }
 
     /// Sends pending reports and saves journal records: at once if the last flush was long ago, else after a short batching delay.

@@ -115,7 +115,10 @@ impl AttemptActor {
         let work = async move {
             // The submitter names these paths, so they are looked up with the submitter's rights.
             let looking_as = user.clone();
-            if let Some(lack) = blocking(move || as_user(looking_as.as_ref(), || Ok(lack(&snapshot)))).await?
+            let has_needs = !snapshot.interpreters.is_empty() || snapshot.libc.is_some();
+            if has_needs
+                && let Some(lack) =
+                    blocking(move || as_user(looking_as.as_ref(), || Ok(lack(&snapshot)))).await?
             {
                 return Ok(Err(lack));
             }
