@@ -76,3 +76,27 @@ def test_a_retry_says_how_to_collect_its_files(project):
     (advice,) = re.findall("`(lote job collect .*?)`", project("echo mended >version; lote job retry job --wait"))
     project(f"cd ..; {advice}")
     assert (project.path / "a.out").read_text() == "mended\n"
+
+
+def test_the_packages_of_a_base_python_travel_only_if_the_job_can_reach_them(project):
+    base = project.path.parent / "python"
+    packages, own = base / "lib/python3.11/site-packages", ".venv/lib/python3.11/site-packages"
+    project(f"""mkdir -p {packages} {base}/bin {own} .venv/bin; touch {packages}/heavy.py {packages}/../os.py
+        cp /bin/sh {base}/bin/python3; ln -s {base}/bin/python3 .venv/bin/python
+        printf 'home = {base}/bin\\ninclude-system-site-packages = false\\n' >.venv/pyvenv.cfg""")
+    at_home = f"export HOME={base.parent}"
+    look = """.venv/bin/python -c 'cd ..; test -e python/lib/*/site-packages/heavy.py'"""
+
+    assert "without its own packages" in project(f"{at_home}; lote job submit --id lean --wait -- {look}", 1)
+    assert "without its own packages" in project(f"{at_home}; lote job retry lean")
+
+    run = f"lote run --export-all -- {look}"
+    for way, undo in [
+        (f"export PATH=$PATH:{base}/bin", "true"),
+        (f"export PYTHONPATH={packages}", "true"),
+        (f"export LOTE_WITH={base}", "true"),
+        (f"echo {packages} >{own}/base.pth", f"rm {own}/base.pth"),
+        (f"ln -s {packages}/heavy.py {own}", f"rm {own}/heavy.py"),
+        ("sed -i s/false/true/ .venv/pyvenv.cfg", "true"),
+    ]:
+        assert "without its own packages" not in project(f"{at_home}; {way}; {run}; {undo}"), way

@@ -18,6 +18,8 @@ const TEXT_MAX: u64 = 64 * 1024;
 pub struct Needs {
     /// The needed folders, each with the reason why it is needed.
     pub folders: BTreeMap<PathBuf, String>,
+    /// The folders that are needed for more than the interpreter of a virtualenv.
+    whole: BTreeSet<PathBuf>,
     /// System interpreters, which are not sent with the job.
     pub interpreters: BTreeSet<String>,
     /// Whether a virtualenv was found. Its packages depend on this machine's C library.
@@ -39,8 +41,34 @@ pub fn read(path: &Path) -> String {
     File::open(path).and_then(|file| std::io::read_to_string(file.take(TEXT_MAX))).unwrap_or_default()
 }
 
-fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
+pub fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// The folders of an environment or a Python in which its packages are installed.
+pub fn site_packages(prefix: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(prefix.join("lib")).map(|library| library.join("site-packages")).filter(|folder| folder.is_dir())
+}
+
+/// The environment or Python that a program is part of, or else the program's own folder.
+fn installation_of(program: &Path) -> Option<&Path> {
+    let is_whole = |prefix: &&Path| {
+        is_python_environment(prefix)
+            || entries(prefix.join("lib")).any(|library| library.join("os.py").exists())
+    };
+    program.ancestors().nth(2).filter(is_whole).or(program.parent())
+}
+
+fn is_python_of_virtualenv(program: &Path) -> bool {
+    program.ancestors().nth(2).is_some_and(|prefix| {
+        prefix.join(SETTINGS).is_file()
+            && prefix.join("bin/python").canonicalize().ok() == program.canonicalize().ok()
+    })
+}
+
+fn setting<'a>(settings: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = settings.lines().filter_map(|line| line.split_once('='));
+    pairs.rfind(|(known, _)| known.trim() == name).map(|(_, value)| value.trim())
 }
 
 /// Makes a path absolute and removes `..`, without following links.
@@ -63,12 +91,22 @@ fn hops(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 impl Needs {
     /// Adds a folder under its given path and under the targets of its symbolic links, because scripts in environments hold absolute paths.
     pub fn add(&mut self, folder: &Path, reason: &str) {
+        self.whole.extend(folder.canonicalize());
+        self.add_names(folder, reason);
+    }
+
+    fn add_names(&mut self, folder: &Path, reason: &str) {
         for name in hops(folder).chain(folder.canonicalize()) {
             if !self.folders.contains_key(&name) && scan::check(&name).is_ok() {
                 self.folders.insert(name.clone(), reason.to_owned());
                 self.add_parts(&name);
             }
         }
+    }
+
+    /// Whether the folder is needed only as the Python of virtualenvs that do not see its packages.
+    pub fn is_only_interpreter(&self, folder: &Path) -> bool {
+        folder.canonicalize().is_ok_and(|real| !self.whole.contains(&real))
     }
 
     pub fn add_active(&mut self, project: &Path) {
@@ -88,24 +126,36 @@ impl Needs {
                 .map(|folder| project.join(folder).join(name))
                 .find(|path| path.is_file()),
         };
-        for hop in found
-            .iter()
-            .flat_map(|path| hops(path))
-            .filter(|hop| home().is_some_and(|home| hop.starts_with(home)))
-        {
-            self.add_installed(&hop, &format!("has {name}"));
+        for hop in found.iter().flat_map(|path| hops(path)) {
+            if home().is_some_and(|home| hop.starts_with(home))
+                && let Some(folder) = installation_of(&hop)
+            {
+                self.add(folder, &format!("has {name}"));
+            }
+            // A virtualenv that is sent brings as much of its Python as it needs.
+            if is_python_of_virtualenv(&hop) && self.folders.keys().any(|folder| hop.starts_with(folder)) {
+                break;
+            }
         }
     }
 
-    /// Adds the environment or Python that a program is part of, or else the program's own folder.
-    fn add_installed(&mut self, program: &Path, reason: &str) {
-        let is_whole = |prefix: &&Path| {
-            is_python_environment(prefix)
-                || entries(prefix.join("lib")).any(|library| library.join("os.py").exists())
-        };
-        if let Some(folder) = program.ancestors().nth(2).filter(is_whole).or(program.parent()) {
-            self.add(folder, reason);
+    fn add_python_of(&mut self, virtualenv: &Path) {
+        let settings = read(&virtualenv.join(SETTINGS));
+        let python = virtualenv.join("bin/python");
+        let base = setting(&settings, "home").map(|folder| Path::new(folder).join("python3"));
+        let is_isolated = setting(&settings, "include-system-site-packages") == Some("false");
+
+        let reason = format!("Python of {}", shown(virtualenv.file_name().unwrap_or_default()));
+        for program in hops(&python).chain(base).filter(|program| !program.starts_with(virtualenv)) {
+            match installation_of(&program) {
+                Some(folder) if is_isolated => self.add_names(folder, &reason),
+                Some(folder) => self.add(folder, &reason),
+                None => {}
+            }
         }
+
+        let of_system = python.canonicalize().ok().filter(|real| !may_travel(real));
+        self.interpreters.extend(of_system.map(|real| real.display().to_string()));
     }
 
     /// Adds the interpreter and the editable packages of a folder that is an environment.
@@ -115,26 +165,10 @@ impl Needs {
         }
         if !is_conda(environment) {
             self.has_virtualenv = true;
-            let (settings, python) = (read(&environment.join(SETTINGS)), environment.join("bin/python"));
-            let base = settings
-                .lines()
-                .filter_map(|line| line.split_once('='))
-                .find(|(name, _)| name.trim() == "home");
-            let base = base.map(|(_, folder)| Path::new(folder.trim()).join("python3"));
-            let reason = format!("Python of {}", shown(environment.file_name().unwrap_or_default()));
-            for program in hops(&python).chain(base).filter(|program| !program.starts_with(environment)) {
-                self.add_installed(&program, &reason);
-            }
-            self.interpreters.extend(
-                python
-                    .canonicalize()
-                    .ok()
-                    .filter(|real| !may_travel(real))
-                    .map(|real| real.display().to_string()),
-            );
+            self.add_python_of(environment);
         }
-        let packages =
-            entries(environment.join("lib")).flat_map(|library| entries(library.join("site-packages")));
+
+        let packages = site_packages(environment).flat_map(entries);
         for package in packages.filter(|path| path.extension().is_some_and(|end| end == "dist-info")) {
             let origin: serde_json::Value =
                 serde_json::from_str(&read(&package.join("direct_url.json"))).unwrap_or_default();

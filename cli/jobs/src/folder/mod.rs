@@ -1,5 +1,6 @@
 //! Makes sure that a task runs in the submitter's folder: in place where the machines share it, or else in a snapshot (`docs/folder.md`).
 
+mod base_python;
 mod choice;
 mod environments;
 mod hashes;
@@ -307,7 +308,9 @@ fn check_snapshot(folder: &str, sights: &Sights) -> anyhow::Result<()> {
 /// Lists the files of the snapshot, or fails with the reason why they cannot be sent.
 fn list(folder: &str, options: &Options, sights: &Sights, submission: &Submission) -> anyhow::Result<Listed> {
     check_snapshot(folder, sights)?;
-    Listed::of(Path::new(folder), &options.with(), program(submission), options.bring()? != Bring::Always)
+    let named = base_python::paths_named_by(submission, Path::new(folder));
+    let is_limited = options.bring()? != Bring::Always;
+    Listed::of(Path::new(folder), &options.with(), program(submission), &named, is_limited)
 }
 
 async fn send_along(
@@ -349,14 +352,17 @@ pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot
     }
     let sights =
         Sights { courier: old.courier, after: old.after.clone(), ..look::ask_coordinator(client, "").await? };
-    let with: Vec<PathBuf> = old
-        .others
-        .iter()
-        .filter(|tree| is_own(&old, &tree.path))
-        .map(|tree| tree.path.clone().into())
-        .collect();
+
+    let mut with = Vec::new();
+    for tree in old.others.iter().filter(|tree| is_own(&old, &tree.path)) {
+        // A base Python comes with its virtualenv again.
+        if !sent::lacks_packages(client, &old.container, tree).await? {
+            with.push(PathBuf::from(&tree.path));
+        }
+    }
+
     let (snapshot, told) =
-        Listed::of(Path::new(&old.folder.path), &with, None, false)?.send(client, &sights).await?;
+        Listed::of(Path::new(&old.folder.path), &with, None, &[], false)?.send(client, &sights).await?;
     eprintln!("lote: {} comes along as it is now {told}", shown(&old.folder.path));
     Ok(Some(snapshot))
 }

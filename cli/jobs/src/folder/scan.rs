@@ -47,6 +47,8 @@ pub struct Scan {
     pub files: BTreeMap<Vec<u8>, Metadata>,
     /// The Python environments in the folder. Each is uploaded separately.
     pub environments: Vec<PathBuf>,
+    /// The subfolders that are left out because the job cannot use them.
+    pub unused: Vec<PathBuf>,
     /// The entries of a copy that a snapshot would leave out.
     excludable: Vec<(PathBuf, Exclusion)>,
 }
@@ -79,6 +81,10 @@ fn leads_nowhere(error: &walkdir::Error) -> bool {
 
 impl Scan {
     pub fn of(root: &Path, purpose: Purpose) -> anyhow::Result<Scan> {
+        Scan::without(root, purpose, Vec::new())
+    }
+
+    pub fn without(root: &Path, purpose: Purpose, unused: Vec<PathBuf>) -> anyhow::Result<Scan> {
         match purpose {
             Purpose::Snapshot => check(root)?,
             Purpose::Copy => secrets::check_folder(root, purpose.remedy())?,
@@ -89,6 +95,7 @@ impl Scan {
             root: root.to_owned(),
             files: BTreeMap::new(),
             environments: Vec::new(),
+            unused,
             excludable: Vec::new(),
         };
         let splits_environments = purpose == Purpose::Snapshot && !is_python_environment(root);
@@ -147,6 +154,7 @@ impl Scan {
             Purpose::Copy => NEVER_COPIED.iter().any(|name| entry.file_name() == *name),
         };
         if is_left_out
+            || self.unused.iter().any(|folder| folder == entry.path())
             || secrets::keeps_back(entry)
             || !(kind.is_dir() || kind.is_file() || kind.is_symlink())
         {

@@ -1,5 +1,6 @@
-//! Reads the folder's tree of a job's snapshot back from the cluster's storage: its index, and the files for `lote job pull --restore`.
+//! Reads a job's snapshot back from the cluster's storage: its indexes, and the files for `lote job pull --restore`.
 
+use super::environments::site_packages;
 use super::shown;
 use anyhow::{Context, ensure};
 use lote_client::Client;
@@ -9,9 +10,10 @@ use lote_shared::folders::write_back::{LedgerCache, WriteBack};
 use lote_shared::model::TaskId;
 use lote_shared::protocol::delivery::Delivery;
 use lote_shared::protocol::results::DeliveryTarget;
-use lote_shared::spec::folder::Snapshot;
+use lote_shared::spec::folder::{SentTree, Snapshot};
 use lote_shared::versions::delivery::unknown_origin;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 /// A restored file whose path is taken goes to `lote-conflicts/JOB/` under this name.
@@ -19,9 +21,27 @@ const SHELF: &str = "snapshot";
 
 /// Returns `None` if the snapshot is no longer stored.
 pub async fn index(client: &Client, snapshot: &Snapshot) -> anyhow::Result<Option<Index>> {
-    let blob = (snapshot.container.as_str(), snapshot.folder.id.as_str());
-    let listed = client.blobs_from(&snapshot.container, &snapshot.folder.id).await?.unwrap_or_default();
-    let Some(end) = listed.get(&snapshot.folder.id).and_then(|(length, _)| length.checked_sub(8)) else {
+    index_of_tree(client, &snapshot.container, &snapshot.folder).await
+}
+
+/// Whether a tree is a Python that was sent without its packages.
+pub async fn lacks_packages(client: &Client, container: &str, tree: &SentTree) -> anyhow::Result<bool> {
+    let Some(packages) =
+        site_packages(Path::new(&tree.path)).find(|folder| folder.with_file_name("os.py").exists())
+    else {
+        return Ok(false);
+    };
+    let packages = packages.canonicalize()?;
+    let Ok(below) = packages.strip_prefix(Path::new(&tree.path).canonicalize()?) else { return Ok(false) };
+
+    let index = index_of_tree(client, container, tree).await?;
+    Ok(index.is_some_and(|index| index.get(below.as_os_str().as_bytes()).is_none()))
+}
+
+async fn index_of_tree(client: &Client, container: &str, tree: &SentTree) -> anyhow::Result<Option<Index>> {
+    let blob = (container, tree.id.as_str());
+    let listed = client.blobs_from(container, &tree.id).await?.unwrap_or_default();
+    let Some(end) = listed.get(&tree.id).and_then(|(length, _)| length.checked_sub(8)) else {
         return Ok(None);
     };
 
@@ -31,7 +51,7 @@ pub async fn index(client: &Client, snapshot: &Snapshot) -> anyhow::Result<Optio
 
     let mut bytes = Vec::new();
     client.get_blob_range(blob, start..end, &mut bytes).await?;
-    if blake3::hash(&bytes).to_hex().as_str() != snapshot.folder.id {
+    if blake3::hash(&bytes).to_hex().as_str() != tree.id {
         return Ok(None);
     }
     Ok(Some(Index::decode(&bytes)?))

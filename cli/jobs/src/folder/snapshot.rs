@@ -4,7 +4,7 @@
 use super::environments::{self, Needs};
 use super::rules::IGNORE_FILE;
 use super::scan::{Purpose, Scan};
-use super::{home, shown, some_of, upload, warnings};
+use super::{base_python, home, shown, some_of, upload, warnings};
 use anyhow::Context;
 use indicatif::DecimalBytes;
 use lote_api::folder::Sights;
@@ -22,11 +22,12 @@ pub struct Listed {
 
 impl Listed {
     /// Lists the folders of a snapshot. With `is_limited`, refuses large folders unless they are environments or the user named them.
-    /// Blocking.
+    /// `named` are the paths that the job mentions. Blocking.
     pub fn of(
         folder: &Path,
         with: &[PathBuf],
         program: Option<&str>,
+        named: &[PathBuf],
         is_limited: bool,
     ) -> anyhow::Result<Listed> {
         let folder = &folder.canonicalize().with_context(|| shown(folder))?;
@@ -51,7 +52,10 @@ impl Listed {
         }
 
         let mut scans = vec![own];
-        for path in needs.folders.keys() {
+        // Base Pythons come last, because the other folders decide how much of them is needed.
+        let mut paths: Vec<&PathBuf> = needs.folders.keys().collect();
+        paths.sort_by_cached_key(|path| needs.is_only_interpreter(path));
+        for path in paths {
             // The innermost scanned folder that contains this path may already include the path, or may have left it out on purpose.
             let outer =
                 scans.iter().filter(|scan| path.starts_with(&scan.root)).max_by_key(|scan| &scan.root);
@@ -59,7 +63,12 @@ impl Listed {
                 !outer.has(path) && (with.contains(path) || outer.root != *folder)
                     || outer.environments.contains(path)
             }) {
-                let scan = Scan::of(path, Purpose::Snapshot)?;
+                let unused = if needs.is_only_interpreter(path) {
+                    base_python::unused_packages(path, named, &scans)
+                } else {
+                    Vec::new()
+                };
+                let scan = Scan::without(path, Purpose::Snapshot, unused)?;
                 if is_limited && !is_python_environment(path) && !with.contains(path) {
                     scan.check_size().with_context(|| format!("it needs {}", shown(path)))?;
                 }
@@ -129,11 +138,10 @@ impl Listed {
         let outward_links = self.outward_links();
         let Listed { scans, needs } = self;
         let container = sights.container.as_deref().context("the cluster is not upgraded yet")?;
-        let roots: Vec<&Path> = scans.iter().map(|scan| scan.root.as_path()).collect();
-        let others = roots
-            .iter()
-            .skip(1)
-            .filter_map(|root| Some(format!("{} ({})", shown(root), needs.folders.get(*root)?)));
+        let others = scans.iter().skip(1).filter_map(|scan| {
+            let lack = if scan.unused.is_empty() { "" } else { ", without its own packages" };
+            Some(format!("{} ({}{lack})", shown(&scan.root), needs.folders.get(&scan.root)?))
+        });
         let lists = [
             ("with it", others.collect::<Vec<_>>().join(", ")),
             (

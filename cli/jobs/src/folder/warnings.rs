@@ -29,20 +29,22 @@ pub fn how_to_bring<'a>(project: &Path, paths: impl IntoIterator<Item = &'a Path
     }
 }
 
+/// The text of the script that a job in `folder` runs, if it has one, and the job's arguments.
+pub fn script_and_arguments<'a>(submission: &'a Submission, folder: &Path) -> (Option<String>, &'a [String]) {
+    let command = first_command(submission);
+    if submission.process.start.is_script() {
+        return (submission.process.text.clone(), command.get(1..).unwrap_or_default());
+    }
+
+    let file = script(command).map(|name| folder.join(name));
+    let file = file.filter(|file| file.starts_with(folder) && file.is_file());
+    (file.map(|file| environments::read(&file)), command)
+}
+
 fn outside_paths(submission: &Submission, listed: &Listed) -> Option<String> {
     let folder = listed.folder();
     let home = home();
-    let command = first_command(submission);
-    let (script, arguments) = if submission.process.start.is_script() {
-        (submission.process.text.clone(), command.get(1..).unwrap_or_default())
-    } else {
-        let file = script(command).map(|name| folder.join(name));
-        (
-            file.filter(|file| file.starts_with(folder) && file.is_file())
-                .map(|file| environments::read(&file)),
-            command,
-        )
-    };
+    let (script, arguments) = script_and_arguments(submission, folder);
 
     let mut paths = BTreeSet::new();
     for text in arguments.iter().chain(&script) {
@@ -64,17 +66,26 @@ fn outside_paths(submission: &Submission, listed: &Listed) -> Option<String> {
     ))
 }
 
+/// The words of a command or script, without its comments.
+pub fn words_of(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || SEPARATORS.contains(c)))
+}
+
+/// Expands a word that begins with `~` or `$HOME`.
+pub fn in_home(word: &str, home: Option<&Path>) -> Option<PathBuf> {
+    let below = HOME_PREFIXES.iter().find_map(|prefix| word.strip_prefix(prefix))?;
+    Some(tidy(&home?.join(below)))
+}
+
 /// The paths in a command or script that begin above `folder`, or in the home folder.
 fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let words = lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || SEPARATORS.contains(c)));
-
     let mut paths = Vec::new();
     let mut has_moved = false;
-    for word in words {
+    for word in words_of(text) {
         has_moved |= ["cd", "pushd"].contains(&word);
-        if let Some(below) = HOME_PREFIXES.iter().find_map(|prefix| word.strip_prefix(prefix)) {
-            paths.extend(home.map(|home| tidy(&home.join(below))));
+        if let Some(path) = in_home(word, home) {
+            paths.push(path);
         } else if word.trim_start_matches("./").starts_with("../") {
             let path = tidy(&folder.join(word));
             // After `cd build`, `../src` is inside the folder. So believe only a path whose start exists outside it.
