@@ -1,4 +1,4 @@
-"""What short tasks cost: `true` on two slots, by REST and by command, beside `xargs -P2` in the same run.
+"""What short tasks cost: `true` on two slots, with the key and as people of a lab, beside `xargs -P2` in the same run.
 
 Prints the medians of tasks per second and of the processor's time for each task, of everything that takes part: server,
 worker, keeper, client or command, and the processes of the tasks. Each side has a control group of its own for that, so
@@ -17,11 +17,15 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import sdk as sdk_module
+from harness.unix_users import new_user_id
 from jobs import ready_nodes
-from lote_cluster import Cluster, binary, wait_for
+from lote_cluster import Cluster, binary, free_ports, wait_for
+from machine import Machine
 from member_processes import Members, voters
 from raw import RawBatch
 
@@ -208,11 +212,6 @@ class ByCommand:
         pass
 
 
-class BySbatch(ByCommand):
-    def words(self, count, _turn):
-        return ["slurm", "sbatch", "-p", self.pool, "--wait", f"--array=1-{count}", "-o", "/dev/null", "--wrap", "true"]
-
-
 class Fresh(Embedded):
     """A fresh `lote up`: the first command makes the pool."""
 
@@ -222,15 +221,66 @@ class Fresh(Embedded):
         self.start()
 
 
-def everyday(lote, fresh, suffix=""):
-    """The ways in which people submit, other than to a pool of slots."""
-    environment = {**os.environ, "LOTE_DATA_DIR": str(lote.data_dir)}
-    create = [lote.program, "pool", "create", "main", "--machines", "--wait"]
-    subprocess.run(create, check=True, stdout=subprocess.DEVNULL, env=environment)
+class Lab:
+    """The cluster of `docs/sharing.md` on one machine, with two people."""
+
+    def __init__(self, name, program):
+        self.group = ControlGroup(name)
+        self.group.enter()
+        with mock.patch.dict(os.environ, LOTE_BIN=str(program)):
+            self.machine = Machine(Path(tempfile.mkdtemp()), {"ann": new_user_id(), "bob": new_user_id()})
+        for person, user in self.machine.users.items():
+            (self.machine.folder / person / "project").mkdir()
+            os.chown(self.machine.folder / person / "project", user, user)
+
+        self.members = members = Members()
+        members.home.chmod(0o755)
+        with mock.patch.dict(os.environ, LOTE_BIN=str(self.machine.lote)):
+            members.found(**{name: f"127.0.0.1:{port}" for name, port in free_ports().items()})
+            options = ["--name=w1", "--cores=2", "--task-users=people", "--join", members.token()]
+            members.start("w1", "worker", "--data-dir", str(members.data("w1")), *options)
+            wait_for("the worker", lambda: "is up" in members.log("w1"))
+            members.operate("host", "trust", "w1")
+            members.operate("pool", "create", "main", "--machines", "--here", "--wait")
+
+    def submit(self, person, line):
+        variables = {"HOME": str(self.machine.folder / person), "PATH": "/usr/bin:/bin"}
+        done = self.machine.run(person, *line.split(), home=f"{person}/project", env=variables)
+        assert done.returncode == 0, done.stderr
+
+    def close(self):
+        self.members.end()
+        self.machine.end()
+        self.group.remove()
+
+
+class ByPeople:
+    """People who each submit their part of the tasks at the same time. `{}` in the line is the size of a part."""
+
+    def __init__(self, lab, name, line, people=("ann",)):
+        self.lab, self.group, self.name, self.line, self.people = lab, lab.group, name, line, people
+        self.run(100, "warm-up")
+
+    def run(self, count, _turn):
+        self.group.enter()
+        line = self.line.format(count // len(self.people))
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(lambda person: self.lab.submit(person, line), self.people))
+
+    def close(self):
+        pass
+
+
+def everyday(fresh, lab, suffix=""):
+    """The ways in which people submit."""
+    sweep = "job submit --wait --array 1-{}"
     return [
         ByCommand(fresh, f"on a fresh lote up{suffix}", None),
-        ByCommand(lote, f"in a pool of machines{suffix}", "main"),
-        BySbatch(lote, f"sbatch --array there{suffix}", "main"),
+        ByPeople(lab, f"a person{suffix}", f"{sweep} -- true"),
+        ByPeople(lab, f"with --memory{suffix}", f"{sweep} --memory 100M -- true"),
+        ByPeople(lab, f"two people at once{suffix}", f"{sweep} -- true", ("ann", "bob")),
+        ByPeople(lab, f"sbatch --array{suffix}", "slurm sbatch -W -a 1-{} -o /dev/null --wrap /bin/true"),
+        ByPeople(lab, f"in a snapshot{suffix}", f"{sweep} --bring always -- true"),
     ]
 
 
@@ -240,14 +290,15 @@ def measure(folder, arguments):
     sides = [Xargs()]
     if arguments.hyperqueue:
         sides.append(HyperQueue(arguments.hyperqueue))
-    clusters = embedded, three, fresh = [Embedded("lote"), Three("three"), Fresh("fresh")]
-    sides += [ByRest(embedded), ByCommand(embedded, "lote job submit --array --wait")]
-    sides.append(ByCommand(three, "the same, three coordinators"))
-    sides += everyday(embedded, fresh)
-    if arguments.before:
-        earlier, fresh = Embedded("before", arguments.before), Fresh("fresh-before", arguments.before)
-        clusters += [earlier, fresh]
-        sides += [ByCommand(earlier, "in a pool of slots, before"), *everyday(earlier, fresh, ", before")]
+
+    clusters = embedded, three = [Embedded("lote"), Three("three")]
+    sides += [ByRest(embedded), ByCommand(three, "three coordinators")]
+    builds = {"": binary()} | ({", before": arguments.before} if arguments.before else {})
+    for number, (suffix, program) in enumerate(builds.items()):
+        fresh, lab = Fresh(f"fresh-{number}", program), Lab(f"lab-{number}", program)
+        clusters += [fresh, lab]
+        sides += everyday(fresh, lab, suffix)
+
     rates, costs = defaultdict(list), defaultdict(list)
     try:
         for turn in range(arguments.repeat):
@@ -259,10 +310,13 @@ def measure(folder, arguments):
     finally:
         for side in [*sides, *clusters]:
             side.close()
-    print(f"{arguments.tasks} × true on two slots, {kind.stdout.strip()}, {os.cpu_count()} cores")
-    print(f"{'':32}{'tasks/s':>10}{'µs CPU/task':>14}")
+
+    print(f"{arguments.tasks} × true, {kind.stdout.strip()}, {os.cpu_count()} cores")
+    print(f"{'':32}{'tasks/s':>10}{'of xargs':>10}{'µs CPU/task':>14}")
+    baseline = statistics.median(rates[Xargs.name])
     for name, of in rates.items():
-        print(f"{name:32}{statistics.median(of):10.0f}{statistics.median(costs[name]):14.0f}", flush=True)
+        rate = statistics.median(of)
+        print(f"{name:32}{rate:10.0f}{rate / baseline:10.2f}{statistics.median(costs[name]):14.0f}", flush=True)
 
 
 def main():

@@ -1,7 +1,7 @@
 """A project with a virtualenv comes along to machines that lack it, beside `rsync -a` to each of them.
 
 The user submits on the coordinator's host. Each worker is a network namespace that sees an empty folder in place of
-the user's home. The virtualenv has scikit-learn, from PyPI.
+the user's home. The virtualenv has scikit-learn, from PyPI. With `--python`, its base Python travels too.
 """
 
 import argparse
@@ -87,18 +87,27 @@ class Bench:
             seconds, megabytes = self.measure(command, times)
             print(f"  {seconds:8.3f} s {megabytes:8.2f} MB  {command[:130]}", flush=True)
 
-    def run(self, mbit: float) -> None:
-        self.shell("/usr/bin/python3 -m venv --without-pip .venv; echo 'import sklearn' >x.py")
+    def run_with_environment(self, python: str) -> None:
+        self.shell(f"{python} -m venv --without-pip .venv; echo 'import sklearn' >x.py")
         pip = [sys.executable, "-m", "pip", "--python", self.home / "proj/.venv/bin/python"]
         subprocess.run([*pip, "install", "-q", "scikit-learn", "pip", "setuptools"], check=True)
-        size = int(self.shell("du -sb .").split()[0])
-        print(f"{self.shell('find . -type f | wc -l').strip()} files, {size / 1e6:.0f} MB")
-        first, *others = self.hosts
-        rsync, edit = f"rsync -a $PWD {first.address}::to", "echo pass >>x.py;"
+        print(f"{self.shell('find . -type f | wc -l').strip()} files, {self.size() / 1e6:.0f} MB")
+        rsync, edit = self.rsync(), "echo pass >>x.py;"
         self.row("first run", f"{RUN} true", rsync)
         self.row("nothing changed", f"{RUN} true", rsync, 5)
         self.row("one line changed", f"{edit} {RUN} true", f"{edit} {rsync}", 5)
+        self.row("the first run of Python, beside a local one", f"{edit} {RUN} python x.py", "python x.py")
         self.row("the same with Python, beside a local run", f"{edit} {RUN} python x.py", "python x.py", 5)
+
+    def size(self) -> int:
+        return int(self.shell("du -sb .").split()[0])
+
+    def rsync(self) -> str:
+        return f"rsync -a $PWD {self.hosts[0].address}::to"
+
+    def run_at_scale(self, mbit: float) -> None:
+        first, *others = self.hosts
+        size, rsync = self.size(), self.rsync()
         many, shared = "lote job submit --label w0 --wait --array 1-1000 -- true", f"cd {self.folder}/shared;"
         self.row("1 000 tasks, beside a shared folder", many, f"{shared} {many}", 3)
         writing = "lote job submit --label w0 --wait --array 1-1000 -- sh -c 'echo {} >{}.out'; rm *.out"
@@ -127,8 +136,9 @@ class Bench:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--hosts", type=int, default=8)
+    parser.add_argument("--hosts", type=int, default=8, help="with 0, the bench measures only single runs")
     parser.add_argument("--mbit", type=float, default=200.0)
+    parser.add_argument("--python", default="/usr/bin/python3", help="the base of the virtualenv")
     arguments = parser.parse_args()
     if lacking := network.lacking() or (None if shutil.which("rsync") else "rsync is not installed"):
         sys.exit(lacking)
@@ -136,7 +146,10 @@ def main():
     folder.mkdir()
     try:
         with Network() as net:
-            Bench(net, folder, arguments.hosts + 1).run(arguments.mbit)
+            bench = Bench(net, folder, arguments.hosts + 1)
+            bench.run_with_environment(arguments.python)
+            if arguments.hosts:
+                bench.run_at_scale(arguments.mbit)
     finally:
         names.remove_folder(folder)
 
