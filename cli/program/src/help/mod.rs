@@ -115,7 +115,7 @@ const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the
 const COMMAND_OF_RUN: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
-const EXAMPLES: [(&str, &str); 19] = [
+const EXAMPLES: [(&str, &str); 21] = [
     (
         "run",
         "lote run -- python3 train.py data.csv
@@ -178,6 +178,8 @@ lote usage --by job --since 2026-12-01 --csv",
     ),
     ("token create", "lote token create --role worker --uses 4"),
     ("host drain", "lote host drain machine-3 --wait"),
+("host reboot", "lote host reboot machine-3 --reason 'new kernel'"),
+("host show", "lote host show machine-3"),
     ("host trust", "lote host trust login-node"),
     ("backup", "lote backup /backups/monday"),
     ("restore", "lote restore /backups/monday --data-dir cluster"),

@@ -6,10 +6,12 @@
 
 pub(super) mod admission;
 pub(super) mod draining;
+pub mod history;
 pub(super) mod hook_faults;
 pub(super) mod lease;
 pub(super) mod leaving;
 pub(super) mod planned_drain;
+pub mod reboots;
 mod trust;
 
 use self::draining::Draining;
@@ -350,6 +352,9 @@ impl Cluster {
                 (self.meta.last_job.0 / JOBS_SKIPPED).saturating_add(2).saturating_mul(JOBS_SKIPPED);
             self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
         }
+        if !keeps {
+            self.cancel_reboots(step);
+        }
         if number > last {
             self.membership.last_member = number;
             step.put(keys::last_member(), &number);
@@ -411,6 +416,9 @@ impl Cluster {
     pub(super) fn forget_member(&mut self, step: &mut Step, peer: &str) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
         self.distrust(step, peer);
+        if let Some(host) = self.peers.get(peer).copied() {
+            self.note_host_event(step, host, history::HostEvent::Removed);
+        }
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }

@@ -4,6 +4,7 @@ use crate::state::cluster::{Cluster, Event};
 use crate::state::cursors::NodeWork;
 use crate::state::index::Host;
 use crate::state::keys;
+use crate::state::members::history::HostEvent;
 use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
@@ -48,6 +49,7 @@ impl Cluster {
             joined: known.map_or(step.now, |host| host.record.joined),
             changed: step.now,
         };
+        self.note_arrival(step, &record);
         step.put(keys::host(key), &record);
         self.change_machine(key, &record.capacity);
         self.peers.insert(record.peer.clone(), key);
@@ -99,6 +101,7 @@ impl Cluster {
         if self.move_host(step, key, HostState::Unknown, HostState::Lost).is_err() {
             self.move_host(step, key, HostState::Joined, HostState::Lost)?;
         }
+        self.note_host_event(step, key, HostEvent::Lost);
         for node in self.nodes_of_host(key) {
             self.end_attempts_of(step, node, NodeWork::Lost);
             step.nodes.insert(node);
@@ -135,6 +138,7 @@ impl Cluster {
         if machine.is_some() {
             host.record.capacity.set_gpus(condition.usable_gpus);
             self.save_capacity(step, key);
+            self.note_host_event(step, key, HostEvent::Offers(self.supplies.has(key)));
         }
         Ok(Outcome::Done)
     }
