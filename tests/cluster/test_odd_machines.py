@@ -196,11 +196,11 @@ def test_steps_and_mpi_pass_a_firewall_that_opens_their_range(start_lab: StartLa
     build_mpi_program(lab, "mpich")
 
     # MPICH only starts its ranks here: they would talk through UCX, which has its own ports.
-    script = "srun ./openmpi; mpirun.openmpi ./openmpi; mpirun.mpich hostname | sort"
+    script = "srun ./openmpi; mpirun.mpich hostname | sort"
     jobs = [lab.submit(MPI_JOB, script) for _ in range(2)]
     for job in jobs:
         lab.ended(job)
-        assert lab.read(f"{job}.out") == BOTH_RANKS * 2 + "n1\nn2\n", lab.read(f"{job}.err")
+        assert lab.read(f"{job}.out") == BOTH_RANKS + "n1\nn2\n", lab.read(f"{job}.err")
 
 
 @pytest.mark.parametrize(

@@ -87,12 +87,13 @@ impl Outgoing {
                 HostMessage::Failed { reason: reason.to_owned() }
             }
             (LeaderBuild::Current { protocol: REBOOT_PROTOCOL.. }, message @ HostMessage::Boot(_)) => message,
-            (_, HostMessage::Boot(_)) => return,
+            (LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. }, message @ HostMessage::Survey(_)) => {
+                message
+            }
+            (_, HostMessage::Boot(_) | HostMessage::Survey(_)) => return,
             (_, message) => message,
         };
         match state.leader {
-            LeaderBuild::Current { protocol } if protocol >= SURVEY_PROTOCOL => state.queue(message),
-            _ if matches!(message, HostMessage::Survey(_)) => {}
             LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => state.queue(message),
             _ if matches!(message, HostMessage::Condition(_)) => {}
             _ if is_of_hook(&message) => state.hold_back(message),

@@ -63,7 +63,7 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
     });
     let own = umask(Mode::RWXG | Mode::RWXO);
     umask(own);
-    let limits = Limit::ALL.map(|(limit, _)| (limit, getrlimit(limit.resource()).current)).into();
+    let limits = Limit::ALL.map(|(limit, _)| (limit, passed_on(limit))).into();
     PartSpec {
         environment: variables.into_iter().collect(),
         folder,
@@ -71,6 +71,12 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
         limits,
         ..PartSpec::default()
     }
+}
+
+/// The value of a limit for a step; `None` is as high as each machine allows. Locked memory is passed on only if the job has lowered it.
+fn passed_on(limit: Limit) -> Option<u64> {
+    let Rlimit { current, maximum } = getrlimit(limit.resource());
+    if limit == Limit::Memlock && current == maximum { None } else { current }
 }
 
 /// The variables of this process that `--export` lets through.
@@ -90,11 +96,11 @@ pub fn exported(exports: &[String]) -> Variables {
 pub fn enter(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {
-        let Rlimit { current, maximum } = getrlimit(limit.resource());
-        // The launcher may be in a login shell, whose few MiB of locked memory are too little for InfiniBand.
-        if *limit == Limit::Memlock && wanted.unwrap_or(u64::MAX) < current.unwrap_or(u64::MAX) {
+        // A login shell's few MiB of locked memory are too little for InfiniBand.
+        if *limit == Limit::Memlock && launch.is_from_outside {
             continue;
         }
+        let maximum = getrlimit(limit.resource()).maximum;
         // This cannot fail: the soft limit is at most the hard limit, which stays.
         let _ = setrlimit(
             limit.resource(),

@@ -102,7 +102,7 @@ const OPTIONS: &[OptionSpec] = &[
         "propagate",
         ' ',
         Maybe,
-        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it, but at least the job's `MEMLOCK`",
+        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it, but `MEMLOCK` only if the job has lowered it",
     ),
     works("pty", ' ', Maybe, "task 0 has the terminal, and the others have no input or output"),
     works("qos", 'q', Value, "kept and shown; a pool's --preemptible-qos makes the job preemptible"),

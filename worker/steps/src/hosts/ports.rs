@@ -44,16 +44,13 @@ pub(super) fn remedy() -> anyhow::Result<String> {
 }
 
 /// The variables that keep Open MPI, MPICH and Intel MPI to the range. A group is left out if the user has set one of its variables.
+///
+/// Open MPI's `mpirun` gets no range (`oob_tcp_dynamic_ipv4_ports`): it would listen at every port of it, and leave none for other jobs.
 pub fn mpi_variables() -> anyhow::Result<Vec<(&'static str, String)>> {
     let ports = range()?.unreserved();
-    let with_dash = format!("{}-{}", ports.start(), ports.end());
     let with_colon = format!("{}:{}", ports.start(), ports.end());
 
     let groups = [
-        vec![
-            ("OMPI_MCA_oob_tcp_dynamic_ipv4_ports", with_dash.clone()),
-            ("PRTE_MCA_oob_tcp_dynamic_ipv4_ports", with_dash),
-        ],
         vec![
             ("OMPI_MCA_btl_tcp_port_min_v4", ports.start().to_string()),
             ("OMPI_MCA_btl_tcp_port_range_v4", ports.len().to_string()),
