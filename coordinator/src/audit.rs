@@ -44,6 +44,7 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::PersonChange { name, change: PersonChange::Allow } => ("allow person", name.clone()),
         Action::RestoredJobs { are_held: false, .. } => ("release restored jobs", String::new()),
         Action::TokenAdd { .. } => ("create join token", String::new()),
+        Action::TrustTokenAdd { token, .. } => ("create join token that grants trust", token.to_string()),
         Action::TokenRevoke { token } => ("revoke join token", token.to_string()),
         Action::PoolAdd { spec } => ("create pool", spec.id.to_string()),
         Action::PoolPatch { pool, .. } | Action::PoolAutoScale { pool, .. } => {

@@ -9,7 +9,10 @@ import shutil
 import subprocess
 from pathlib import Path
 
-PACKAGES = "passwd,systemd-sysv,udev,dbus,kmod,mount,procps,nfs-kernel-server,linux-image-cloud-amd64,tiny-initramfs"
+PACKAGES = (
+    "passwd,systemd-sysv,libpam-systemd,udev,dbus,kmod,mount,procps,nfs-kernel-server,"
+    "linux-image-cloud-amd64,tiny-initramfs"
+)
 #: Runs the scripts that arrive on the second serial port. Each script and each answer is one line.
 AGENT = """exec < /dev/ttyS1 > /dev/ttyS1
 stty raw -echo

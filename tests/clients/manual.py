@@ -23,10 +23,10 @@ def lines_of(page: str, block: str) -> list[str]:
 
 
 def lab_set_up() -> list[str]:
-    """The operator's commands that set up a cluster, in their order."""
+    """The operator's commands that set up a cluster without systemd, in their order."""
     return [
-        *lines_of("docs/sharing.md", "lote init"),
-        *lines_of("docs/sharing.md", "lote token create"),
-        *lines_of("docs/sharing.md", "lote worker"),
-        *lines_of("docs/sharing.md", "lote host trust"),
+        *lines_of("deploy/README.md", "lote init"),
+        *lines_of("deploy/README.md", "lote token create"),
+        *lines_of("deploy/README.md", "lote worker"),
+        *lines_of("deploy/README.md", "lote host trust"),
     ]

@@ -13,7 +13,7 @@ from pathlib import Path
 import own_systemd
 import pytest
 import runtimes
-from lote_cluster import free_ports, processes_naming, wait_for
+from lote_cluster import processes_naming, wait_for
 from manual import lab_set_up, lines_of
 
 pytestmark = pytest.mark.once
@@ -155,9 +155,10 @@ def test_the_debian_package(packages, debian, tmp_path):
     assert "lote:" in (root / "etc/passwd").read_text()
     assert not (root / "etc/systemd/system").exists() or not list((root / "etc/systemd/system").glob("**/lote*"))
     assert RIGHT in inside("cd /tmp; runuser -u lote -- lote demo")
-    assert len(list((root / "usr/lib/systemd/system").glob("lote-*.service"))) == 3
+    assert len(list((root / "usr/lib/systemd/system").glob("lote-*.service"))) == 4
+    assert "userns," in (root / "usr/share/apparmor/extra-profiles/lote").read_text()
     assert "lote" in (root / "etc/needrestart/conf.d/lote.conf").read_text()
-    inside("systemd-analyze verify --man=no /usr/lib/systemd/system/lote-*.service")
+    inside("systemd-analyze verify --man=no /usr/lib/systemd/system/lote-*")
     inside("dpkg --purge lote")
     assert (files() - before, before - files()) == (set(), set())
     assert (root / "etc/passwd").read_text() == users
@@ -166,60 +167,7 @@ def test_the_debian_package(packages, debian, tmp_path):
     assert (root / "var/lib/lote/data").is_dir() and "lote:" in (root / "etc/passwd").read_text()
 
 
-#: No systemd runs there: a unit is enabled, and what it says is started as its user, with its variables.
-UNITS = """
-systemctl() {
-    /usr/bin/systemctl --quiet enable "$3"
-    unit=/usr/lib/systemd/system/$3.service
-    user=$(sed -n s/^User=//p $unit)
-    (set -a; test ! -e /etc/default/$3 || . /etc/default/$3; exec runuser -u ${user:-root} -- $(sed -n s/^ExecStart=//p $unit)) >/$3.log 2>&1 &
-}
-until_there() { for _ in $(seq 300); do if "$@" >/dev/null 2>&1; then return; fi; sleep 0.2; done; cat /*.log; exit 1; }
-"""
-
-
-def test_by_systemd(packages, debian, tmp_path):
-    """The commands of `deploy/README.md`, as they stand there."""
-    _, inside = machine(packages, debian, tmp_path)
-    init, coordinator, export, token, join, trust, pool, _ = lab_set_up()
-    services = [
-        *lines_of("deploy/README.md", "enable --now lote-coordinator"),
-        *lines_of("deploy/README.md", "enable --now lote-worker"),
-    ]
-    ports = free_ports()
-    script = f"""
-dpkg --install /lote.deb >/dev/null
-export LOTE_P2P_BIND=127.0.0.1:{ports["p2p"]} LOTE_JOIN_BIND=127.0.0.1:0
-echo LOTE_P2P_BIND=127.0.0.1:0 >/etc/default/lote-worker
-{UNITS}
-{init}
-{coordinator} >/coordinator.log 2>&1 &
-coordinator=$!
-until_there grep 'is up' /coordinator.log
-{export}
-said=$(
-{token}
-)
-token=$(echo "$said" | grep -o 'lote1[^ ]*')
-{join.replace("lote1.…", "$token")} --name node1 --p2p-bind 127.0.0.1:0 >/worker.log 2>&1 &
-worker=$!
-until_there grep 'is up' /worker.log
-{trust}
-kill -INT $worker $coordinator
-wait
-{chr(10).join(services)}
-until_there grep 'is up' /lote-coordinator.log
-until_there grep 'is up' /lote-worker.log
-{pool}
-lote run -- echo it works
-"""
-    script = re.sub(r"(?i)(advertise.)node1", r"\g<1>127.0.0.1", script)
-    for name, port in [("batch", 11000), ("blob", 11001)]:
-        script = script.replace(f"0.0.0.0:{port}", f"127.0.0.1:{ports[name]}")
-    assert inside(script).endswith("it works\n")
-
-
-#: `until_there` as above; `long` starts a task that needs its `/tmp` from begin to end, which `ends` has it say.
+#: `long` starts a task that needs its `/tmp` from begin to end, which `ends` has it say.
 SERVICES = """
 until_there() { for _ in $(seq 300); do if "$@" >/dev/null 2>&1; then return; fi; sleep 0.1; done; echo "never: $*"; exit 1; }
 process() { systemctl show --property MainPID --value $1; }
@@ -230,6 +178,43 @@ long() {
 }
 ends() { touch /tmp/go; lote job wait long; lote job cat long; rm /tmp/go /tmp/long; }
 """
+
+
+@pytest.mark.parametrize("source", ["package", "binary"])
+def test_by_systemd(packages, debian, tmp_path, source):
+    """`lote service install` takes over a busy cluster that was started by hand."""
+    root, inside = machine(packages, debian, tmp_path)
+    inside("dpkg --install /lote.deb" if source == "package" else "dpkg --extract /lote.deb /opt")
+    init, coordinator, _, token, join, trust, pool, _ = lab_set_up()
+    script = f"""{SERVICES}
+PATH=$PATH:/opt/usr/bin
+echo 127.0.0.1 localhost node1 >/etc/hosts
+{init}
+{coordinator} >/coordinator.log 2>&1 &
+until_there lote status
+token=$({token}
+)
+{join.replace("lote1.…", "$token")} --name node1 >/worker.log 2>&1 &
+until_there {trust}
+{pool}
+long
+lote service install
+[ $(stat -c %U /proc/$(process lote-coordinator)) = lote ]
+before=$(process lote-worker)
+lote service install
+[ $(process lote-worker) = $before ]
+[ "$(ends | grep -cx started)" = 1 ]
+lote run -- true
+systemctl start lote-backup
+lote service uninstall
+[ -z "$(systemctl list-units --no-legend --state=active '*lote*')$(find /etc/systemd -name '*lote*')" ]
+ls /var/backups/lote
+"""
+    try:
+        with own_systemd.booted(root) as run_there:
+            assert run_there(script).splitlines()[-1].startswith("lote-000001-")
+    except own_systemd.Unusable as reason:
+        pytest.skip(f"no systemd of its own: {reason}")
 
 
 def test_services_through_crash_restart_and_upgrade(packages, debian, tmp_path):

@@ -10,14 +10,15 @@ from contextlib import closing
 
 import guest
 import pytest
-from manual import lab_set_up, lines_of
+from manual import lines_of
 from test_packages import only, packages  # noqa: F401
+from test_service import join_line
 
 pytestmark = [pytest.mark.once, pytest.mark.timeout(1500)]
 
 HELPERS = """
-export LOTE_DATA_DIR=/var/lib/lote/coordinator
-anna() { runuser -u anna -- env -u LOTE_DATA_DIR sh -ec "cd; $1"; }
+anna() { runuser -u anna -- sh -ec "cd; $1"; }
+ben() { runuser -u ben -- env LOTE_DATA_DIR=/srv/ben/queue sh -ec "cd; $1"; }
 until_there() {
     local end=$((SECONDS + 240))
     until "$@" > /dev/null 2>&1; do
@@ -26,6 +27,18 @@ until_there() {
     done
 }
 have_started() { [ "$(cat /srv/home/anna/starts | wc -l)" = $1 ]; }
+"""
+#: `on_node2` runs a command with that machine's name and data folder. Its worker's unit is called `lote-second`.
+NODE2 = r"""
+mkdir -p /var/lib/node2/worker /run/node2
+mount --bind -o nosuid /var/lib/node2/worker /var/lib/node2/worker
+sed "s|lote/worker|node2/worker|; s|^ExecStart=\(.*\)|ExecStart=unshare -u sh -c 'hostname node2; exec \1'|" \
+    /usr/lib/systemd/system/lote-worker.service >/etc/systemd/system/lote-second.service
+printf '%s\n' '#!/bin/bash' 'exec /usr/bin/systemctl "${@/lote-worker/lote-second}"' >/run/node2/systemctl
+chmod +x /run/node2/systemctl
+on_node2() {
+    unshare -mu sh -ec "hostname node2; mount -B /var/lib/node2 /var/lib/lote; mount -B /run/node2 /usr/local/sbin; $*"
+}
 """
 #: The script of all jobs. It ends when the file `end` exists.
 WORK = "echo $SLURM_JOB_NAME >> /home/anna/starts; until [ -e /home/anna/end ]; do sleep 3; done"
@@ -55,22 +68,16 @@ class RealLab(guest.Guest):
         )
 
     def set_up(self) -> None:
-        init, _, _, token, _, trust, pool, _ = lab_set_up()
-        second = "s|lote/worker|lote/second|; s|^ExecStart=\\(.*\\)|ExecStart=unshare -u sh -c 'echo node2 >/proc/sys/kernel/hostname; exec \\1'|"
-        self.root(
-            "dpkg --install /lote.deb; lote slurm install /usr/local/bin",
-            init,
-            *lines_of("deploy/README.md", "enable --now lote-coordinator"),
-            "until_there lote status",
-            f"token=$({token}\n)",
-            "echo LOTE_JOIN=$(echo \"$token\" | grep -om1 '^lote1[^ ]*') >> /etc/default/lote-worker",
-            f'sed "{second}" /usr/lib/systemd/system/lote-worker.service > /etc/systemd/system/lote-second.service',
-            *lines_of("deploy/README.md", "enable --now lote-worker"),
-            "systemctl enable --now lote-second",
-            f"until_there {trust}",
-            f"until_there {trust.replace('node1', 'node2')}",
-            pool,
-        )
+        (install,) = lines_of("docs/sharing.md", "creates the lab")
+        said = self.root("dpkg --install /lote.deb", install)
+        print(said)
+        self.root(NODE2, f"on_node2 {join_line(said)}")
+
+    def set_up_personal_queue(self) -> None:
+        install = "ben 'lote service install -- --cores 1'"
+        refusal = self.root("useradd --create-home --home-dir /srv/ben ben", f"! {install}")
+        assert "loginctl enable-linger ben" in refusal
+        self.root("loginctl enable-linger ben", install)
 
     def submit_jobs(self) -> None:
         files = {"work": WORK} | {name: f"#!/bin/sh\n{script}" for name, script in JOBS.items()}
@@ -108,6 +115,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     (check,) = lines_of("docs/nfs.md", "stat -f")
     assert lab.root(f"anna '{check}'").endswith("nfs")
 
+    lab.set_up_personal_queue()
     lab.submit_jobs()
     lab.wait_for_run(1)
     lab.root("systemctl restart lote-worker", "until_there anna 'lote status --check'")
@@ -116,6 +124,8 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     lab.reboot()
     lab.wait_for_run(2)
     assert lab.root("anna 'cat saved'") == "saved", "a task keeps its grace time and its home"
+    assert lab.root("until_there ben 'lote status'", "ben 'lote run id -un'").endswith("ben")
+    lab.root("ben 'lote service uninstall; lote status; lote down --force'")
 
     workers = "lote-worker lote-second"
     scopes = "'lote-tasks-*.scope'"
@@ -132,3 +142,7 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     assert in_snapshot.startswith(f"{completed}. conflict: a run that crashed")
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
+
+    assert lab.root("anna 'sbatch --wait -o who --wrap whoami; cat who'").endswith("anna")
+    lab.root("systemctl is-active lote-backup.timer", "systemctl start lote-backup")
+    assert lab.root("stat -c '%U %a' /var/backups/lote/lote-000002-*") == "lote 700"

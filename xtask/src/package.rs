@@ -31,8 +31,14 @@ const COMPLETIONS: [(&str, &str); 3] = [
 const READABLE: &str = "u=rwX,go=rX";
 /// The Debian package's configuration for `needrestart`, which restarts services after upgrades.
 const NEEDRESTART: &str = "/etc/needrestart/conf.d/lote.conf";
-const UNITS: [&str; 4] =
-    ["lote-up.service", "lote-coordinator.service", "lote-worker.service", "var-lib-lote-worker.mount"];
+const UNITS: [&str; 6] = [
+    "lote-up.service",
+    "lote-backup.service",
+    "lote-backup.timer",
+    "lote-coordinator.service",
+    "lote-worker.service",
+    "var-lib-lote-worker.mount",
+];
 
 /// The manual's files outside `docs`. They keep their relative paths, so that links between pages work.
 const MANUAL: [&str; 7] = [
@@ -108,6 +114,7 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
         copy(&root().join("deploy").join(unit), &tree.join("lib/systemd/system").join(unit), 0o644)?;
     }
     copy(&root().join("deploy/logind-lote.conf"), &tree.join("lib/systemd/logind.conf.d/lote.conf"), 0o644)?;
+    copy(&root().join("deploy/apparmor-lote"), &tree.join("share/apparmor/extra-profiles/lote"), 0o644)?;
     copy(&root().join("LICENSE"), &tree.join("share/doc/lote/copyright"), 0o644)?;
     let manual = tree.join("share/doc/lote");
     for page in MANUAL {

@@ -19,6 +19,8 @@ pub const JOINABLE_FILE: &str = "joinable.json";
 pub const ACCOUNT_FILE: &str = "account.json";
 /// Where commands look for the cluster if no folder is named.
 pub const NEAREST: &str = ".lote";
+/// The data folder of `lote-coordinator.service`.
+pub const OF_SERVICE: &str = "/var/lib/lote/coordinator";
 
 /// The parser of a client's `--data-dir`. Only the default value may lead to the personal queue.
 pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -58,8 +60,14 @@ fn unnamed() -> PathBuf {
     let nearest = find(NEAREST.into());
     match personal::folder() {
         Some(queue) if is_none(&nearest) && personal::is_own(&queue) && !pass::is_configured() => queue,
+        _ if is_none(&nearest) && is_root_of_service() && !pass::is_configured() => OF_SERVICE.into(),
         _ => nearest,
     }
+}
+
+/// Whether the caller is root on a coordinator's machine. Root is no person, so no worker signs it in.
+fn is_root_of_service() -> bool {
+    rustix::process::geteuid().is_root() && is_member(Path::new(OF_SERVICE))
 }
 
 /// Returns `named`. For [`NEAREST`], searches the current folder and its parents.

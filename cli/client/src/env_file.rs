@@ -1,6 +1,6 @@
 //! `lote.env`: the variables that tell clients where a cluster is, and its key.
 
-use crate::data_dir::{ACCOUNT_FILE, Account};
+use crate::data_dir::{ACCOUNT_FILE, Account, OF_SERVICE};
 use crate::pass::is_loopback;
 use crate::{personal, text};
 use anyhow::Context;
@@ -126,6 +126,9 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
     }
     if let Some(message) = path.parent().and_then(personal::down_message) {
         return message;
+    }
+    if path.parent() == Some(Path::new(OF_SERVICE)) && path.with_file_name(ACCOUNT_FILE).exists() {
+        return format!("no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why");
     }
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {

@@ -222,7 +222,7 @@ pub fn is_loopback(url: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-pub(crate) fn connects(url: &str) -> bool {
+pub fn connects(url: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     let addresses = (host, url.port_or_known_default().unwrap_or(0)).to_socket_addrs();

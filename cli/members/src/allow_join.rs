@@ -8,7 +8,7 @@ use super::folder::Folder;
 use super::https;
 use super::settings::{JoinSettings, UpSettings};
 use anyhow::{Context, ensure};
-use lote_api::members::MadeToken;
+use lote_api::members::{MadeToken, NewToken};
 use lote_client::Client;
 use lote_client::data_dir::JOINABLE_FILE;
 use lote_coordinator::join::Joinable;
@@ -125,10 +125,24 @@ pub async fn print_invitation(env: &BTreeMap<String, String>) {
 
 /// Makes a token for one worker, and returns the command that uses it.
 pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
-    let wanted = json!({ "role": MemberRole::Worker, "uses": 1, "expiresSeconds": TOKEN_SECONDS, "note": "lote up --allow-join" });
-    let made: MadeToken =
-        serde_json::from_slice(&Client::from_env(env)?.post("/lote/tokens", &wanted).await?)?;
-    Ok(format!("lote worker --join {}", made.token))
+    let token = create_token(&Client::from_env(env)?, &worker_token("lote up --allow-join")).await?;
+    Ok(format!("lote worker --join {token}"))
+}
+
+/// The request for a token that admits one worker within an hour.
+pub(crate) fn worker_token(note: &str) -> NewToken {
+    NewToken {
+        role: MemberRole::Worker,
+        uses: 1,
+        expires_seconds: TOKEN_SECONDS,
+        note: note.to_owned(),
+        grants_trust: false,
+    }
+}
+
+pub(crate) async fn create_token(client: &Client, wanted: &NewToken) -> anyhow::Result<String> {
+    let made: MadeToken = serde_json::from_slice(&client.post("/lote/tokens", &json!(wanted)).await?)?;
+    Ok(made.token)
 }
 
 /// The reason why other machines will get no work, if there is one.

@@ -7,6 +7,8 @@
 //! content/         the chunks that the state refers to, each named by its content
 //! ```
 
+pub(crate) mod rotation;
+
 use crate::folder::Folder;
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
@@ -24,6 +26,7 @@ use lote_worker::removal::remove_tree;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::num::NonZeroUsize;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -51,6 +54,9 @@ const FETCH_AGAIN: Duration = Duration::from_secs(1);
 pub struct BackupArguments {
     /// Folder for the backup; must be empty, not exist, or have an interrupted backup, which is continued
     destination: PathBuf,
+    /// Make the backup in a new subfolder of the destination, then delete all but this many of the backups that were made so
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
     /// Data folder of the running cluster
     #[arg(long, env = "LOTE_DATA_DIR", default_value = ".lote", value_parser = lote_client::data_dir::parser())]
     data_dir: PathBuf,
@@ -86,9 +92,13 @@ struct List {
 }
 
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
-    let output = arguments.output;
-    let list = crate::block_on(async move { take(&arguments).await })??;
-    print(output, "backed up", &list)
+    let take_into =
+        |folder: &Path, previous: Option<&Path>| crate::block_on(take(&arguments, folder, previous))?;
+    let list = match arguments.keep {
+        Some(keep) => rotation::add(&arguments.destination, keep, take_into)?,
+        None => take_into(&arguments.destination, None)?,
+    };
+    print(arguments.output, "backed up", &list)
 }
 
 pub fn restore(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
@@ -153,7 +163,7 @@ fn make_destination(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn hash_of(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn hash_of(path: &Path) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
     let file = fs::File::open(path).with_context(|| format!("reading {}", path.display()))?;
     hasher.update_reader(file).with_context(|| format!("reading {}", path.display()))?;
@@ -169,8 +179,8 @@ fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
     lote_client::private_file::write_private(&to.join(name), &content)
 }
 
-async fn take(arguments: &BackupArguments) -> anyhow::Result<List> {
-    let folder = &arguments.destination;
+/// Makes a backup in `folder`, which shares its unchanged content with the `previous` backup.
+async fn take(arguments: &BackupArguments, folder: &Path, previous: Option<&Path>) -> anyhow::Result<List> {
     make_destination(folder)?;
     lote_client::data_dir::keep_out_of_git(folder)?;
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
@@ -181,7 +191,8 @@ async fn take(arguments: &BackupArguments) -> anyhow::Result<List> {
     let store = ChunkStore::open(&folder.join(CONTENT))?;
     let mut manifests = Vec::new();
     cluster.blobs().for_each_manifest(|manifest| manifests.push(*manifest));
-    let chunks = fetch_content(&client, &store, &manifests).await?;
+    let previous = previous.and_then(content_to_share);
+    let chunks = fetch_content(&client, &store, previous.as_ref(), &manifests).await?;
     let mut files = BTreeMap::from([(SNAPSHOT.to_owned(), hash_of(&snapshot)?)]);
     for name in FILES.into_iter().filter(|name| arguments.data_dir.join(name).exists()) {
         copy_file(name, &arguments.data_dir, folder)?;
@@ -213,7 +224,12 @@ async fn record_in_cluster(client: &Client) {
 }
 
 /// Fetches every chunk that the manifests need, chunk lists first. Returns the number of chunks.
-async fn fetch_content(client: &Client, store: &ChunkStore, manifests: &[Manifest]) -> anyhow::Result<u64> {
+async fn fetch_content(
+    client: &Client,
+    store: &ChunkStore,
+    previous: Option<&ChunkStore>,
+    manifests: &[Manifest],
+) -> anyhow::Result<u64> {
     let mut needed = BTreeSet::new();
     for manifest in manifests {
         loop {
@@ -227,6 +243,9 @@ async fn fetch_content(client: &Client, store: &ChunkStore, manifests: &[Manifes
             }
         }
     }
+    if let Some(previous) = previous {
+        needed.iter().try_for_each(|id| link_chunk(previous, store, *id))?;
+    }
     let missing = needed.iter().copied().filter(|id| !store.contains(*id));
     futures::stream::iter(missing)
         .map(|id| fetch(client, store, id))
@@ -234,6 +253,19 @@ async fn fetch_content(client: &Client, store: &ChunkStore, manifests: &[Manifes
         .try_collect::<()>()
         .await?;
     Ok(needed.len() as u64)
+}
+
+fn content_to_share(backup: &Path) -> Option<ChunkStore> {
+    let opened = ChunkStore::open(&backup.join(CONTENT));
+    opened.inspect_err(|error| eprintln!("lote: warning: cannot reuse {}: {error}", backup.display())).ok()
+}
+
+/// Hard-links an intact chunk. A chunk that cannot be linked stays missing, and is fetched.
+fn link_chunk(from: &ChunkStore, to: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {
+    if fs::hard_link(from.path(id), to.path(id)).is_ok() && to.read(id).is_err() {
+        crate::folder::remove(&to.path(id))?;
+    }
+    Ok(())
 }
 
 async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Result<()> {

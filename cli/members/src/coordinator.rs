@@ -34,10 +34,15 @@ pub fn main(mut arguments: CoordinatorArguments) -> anyhow::Result<ExitCode> {
     crate::block_on(run(settings))?
 }
 
-async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
+/// Chooses the address to advertise, if the settings imply none.
+pub(crate) fn choose_address(settings: &mut CoordinatorSettings) {
     if settings.advertise.is_none() && settings.p2p_bind.ip().is_unspecified() {
         settings.advertise = Some(cluster::outward_address().to_string());
     }
+}
+
+async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
+    choose_address(&mut settings);
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
     folder.remove_env()?;
@@ -212,7 +217,7 @@ fn joinable(
 }
 
 /// Joins the cluster, and saves the membership in the data folder.
-async fn join(
+pub(crate) async fn join(
     settings: &CoordinatorSettings,
     folder: &Folder,
     token: &Token,

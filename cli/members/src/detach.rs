@@ -118,8 +118,8 @@ fn start_background(log: File) -> anyhow::Result<bool> {
     Ok(is_ready)
 }
 
-fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
-    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+/// Prints the variable to set, if commands would not find this cluster.
+pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir::usual().canonicalize().ok() != Some(data_dir.canonicalize()?) {
         let folder = data_dir.to_string_lossy();
         println!(
@@ -127,6 +127,12 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
             shell_words::quote(&folder)
         );
     }
+    Ok(())
+}
+
+fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
+    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+    print_how_to_select(data_dir)?;
 
     println!(
         "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive give it more"

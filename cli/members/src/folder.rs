@@ -16,7 +16,7 @@
 use crate::up_process::UpProcess;
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
-use lote_client::data_dir::{ACCOUNT_FILE, Account, keep_out_of_git, state_home};
+use lote_client::data_dir::{ACCOUNT_FILE, Account, CA_FILE, keep_out_of_git, state_home};
 use lote_client::env_file::{ENV_FILE, STOPPED_ENV_FILE, env_text, read_env};
 use lote_client::private_file::{sync, write_private, write_with_mode};
 use lote_worker::users::rights::let_through;
@@ -146,6 +146,12 @@ impl Folder {
     /// Writes `lote.env` atomically. Call this once all interfaces answer.
     pub fn write_env(&self, pairs: &[(&str, String)]) -> anyhow::Result<()> {
         let mode = if is_of_service() { 0o640 } else { 0o600 };
+        // Readers of `lote.env` need the certificate that it names.
+        let certificate = self.path.join(CA_FILE);
+        if is_of_service() && certificate.exists() {
+            fs::set_permissions(&certificate, Permissions::from_mode(0o644))
+                .with_context(|| format!("making {} readable", certificate.display()))?;
+        }
         write_with_mode(&self.env_path(), env_text(pairs).as_bytes(), mode)?;
         remove(&self.path.join(STOPPED_ENV_FILE))
     }

@@ -18,6 +18,7 @@ mod kept_workers;
 pub mod member_settings;
 mod neighbours;
 pub mod recover;
+pub mod service;
 pub mod settings;
 pub mod sim;
 pub mod stop;

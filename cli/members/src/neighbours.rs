@@ -23,7 +23,7 @@ pub fn keeper_folders() -> impl Iterator<Item = PathBuf> {
 }
 
 /// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases have one.
-fn keeper_folder(process: &Path) -> Option<PathBuf> {
+pub fn keeper_folder(process: &Path) -> Option<PathBuf> {
     let mut arguments = String::new();
     fs::File::open(process.join("cmdline"))
         .ok()?

@@ -34,11 +34,15 @@ impl UpProcess {
     }
 
     pub fn terminate(&self) -> anyhow::Result<()> {
-        let id = Pid::from_raw(self.id).context("0 is no process id")?;
-        kill_process(id, Signal::TERM).with_context(|| format!("stopping process {}", self.id))
+        self.signal(Signal::TERM)
     }
 
-    fn with_id(id: i32) -> Option<UpProcess> {
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let id = Pid::from_raw(self.id).context("0 is no process id")?;
+        kill_process(id, signal).with_context(|| format!("stopping process {}", self.id))
+    }
+
+    pub fn with_id(id: i32) -> Option<UpProcess> {
         // Positions after the program's name, which may contain spaces and brackets.
         const STATE: usize = 0;
         const THREADS: usize = 17;

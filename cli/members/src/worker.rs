@@ -119,7 +119,7 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
 }
 
 /// Joins the cluster, and saves the cluster's id and coordinators.
-async fn join(
+pub(crate) async fn join(
     settings: &WorkerSettings,
     folder: &Folder,
     identity: &Identity,

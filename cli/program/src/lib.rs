@@ -24,8 +24,8 @@ use lote_commands::operate::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, down, init, member_settings, recover, settings, sim, temporary, up,
-    worker,
+    backup, coordinator, demo, disk, down, init, member_settings, recover, service, settings, sim, temporary,
+    up, worker,
 };
 use lote_shared::manual::Manual;
 use lote_shared::{open_files, software};
@@ -57,6 +57,9 @@ enum Command {
     Down(down::Arguments),
     /// Run a whole workflow on a temporary cluster and check the result.
     Demo(demo::Arguments),
+    /// Set this machine up as part of a lab under systemd, or start your personal queue at boot.
+    #[command(subcommand)]
+    Service(service::Service),
     /// Create the data folder of a cluster's first coordinator, or convert that of a `lote up`.
     Init(init::Arguments),
     /// Run a coordinator of a cluster until SIGTERM or Ctrl-C.
@@ -242,6 +245,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Up(up) => up::main(up),
         Command::Down(down) => down::main(down),
         Command::Demo(demo) => demo::main(demo),
+        Command::Service(service) => service::main(service),
         Command::Init(init) => init::main(init),
         Command::Coordinator(coordinator) => coordinator::main(coordinator),
         Command::Worker(worker) => worker::main(worker),

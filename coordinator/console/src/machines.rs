@@ -130,7 +130,7 @@ fn tokens(ask: &PageRequest) -> Markup {
                 thead { tr { th { "Token" } th { "For a" } th.number { "Uses left" } th { "Until" } th { "Note" } th {} } }
                 tbody { @for token in &tokens { tr {
                     th scope="row" { (token.id) }
-                    td { (token.role) }
+                    td { (token.admits()) }
                     td.number { (token.uses_left) }
                     td { (maybe_moment(Timestamp::parse(token.expires.as_str()))) }
                     td { (token.note) }

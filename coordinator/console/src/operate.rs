@@ -5,9 +5,9 @@ use super::PageRequest;
 use super::actions::{Form, Said};
 use actix_web::HttpResponse;
 use actix_web::body::to_bytes;
-use lote_api::members::MadeToken;
+use lote_api::members::{MadeToken, NewToken};
 use lote_coordinator::api::batch::errors::{Code, Error};
-use lote_coordinator::api::native::members::{self, Admin, NewToken};
+use lote_coordinator::api::native::members::{self, Admin};
 use lote_coordinator::api::native::storage::{Stores, begin_everywhere};
 use lote_coordinator::state::blobs::BlobAction;
 use lote_coordinator::state::{Action, keys};
@@ -56,6 +56,7 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 uses: u32::try_from(form.number("uses")?).unwrap_or(0),
                 expires_seconds: u64::try_from(form.number("hours")?).unwrap_or(0).saturating_mul(HOUR_S),
                 note: form.get("note").to_owned(),
+                grants_trust: false,
             };
             let command = if wanted.role == MemberRole::Worker { "worker" } else { "coordinator" };
             let made = heard(members::make_token(&admin, wanted).await).await?;

@@ -154,6 +154,29 @@ pub struct TokenView {
     pub made: String,
     pub expires: String,
     pub note: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub grants_trust: bool,
+}
+
+impl TokenView {
+    /// The kind of member that the token admits, in words.
+    pub fn admits(&self) -> String {
+        if self.grants_trust { format!("trusted {}", self.role) } else { self.role.to_string() }
+    }
+}
+
+/// The request of `POST /lote/tokens`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewToken {
+    pub role: MemberRole,
+    pub uses: u32,
+    pub expires_seconds: u64,
+    #[serde(default)]
+    pub note: String,
+    /// Omitted unless set, because older coordinators refuse the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grants_trust: bool,
 }
 
 /// The answer of `POST /lote/tokens`. No other answer includes the token's secret.

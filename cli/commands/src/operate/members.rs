@@ -2,8 +2,8 @@
 
 use crate::times;
 use lote_api::members::{
-    ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, Removal,
-    TokenView, Tokens,
+    ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, NewToken,
+    Removal, TokenView, Tokens,
 };
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
@@ -33,6 +33,9 @@ pub enum Token {
         /// How long the token is valid, e.g. 90s, 10m, 1h, 2d.
         #[arg(long, default_value = "1h")]
         expires: Seconds,
+        /// Trust the one worker that joins with it, as `lote host trust` does.
+        #[arg(long)]
+        trust: bool,
         /// Note shown in `lote token list`.
         #[arg(long, default_value = "")]
         note: String,
@@ -149,8 +152,9 @@ pub enum Host {
 pub fn token(command: Token) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
-            Token::Create { role, uses, expires, note, common } => {
-                let body = json!({ "role": role, "uses": uses, "expiresSeconds": expires.0, "note": note });
+            Token::Create { role, uses, expires, trust, note, common } => {
+                let body =
+                    json!(NewToken { role, uses, expires_seconds: expires.0, note, grants_trust: trust });
                 let made: Value =
                     serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
                 match common.output {
@@ -164,7 +168,7 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                 let Tokens { tokens } = Tokens::deserialize(&found)?;
                 let row = |token: TokenView| {
                     let [id, role, state, note] =
-                        [token.id, token.role.to_string(), token.state.to_string(), token.note]
+                        [token.id.clone(), token.admits(), token.state.to_string(), token.note]
                             .map(|text| one_line(&text));
                     vec![
                         id,

@@ -33,6 +33,7 @@ const COMMANDS: [(&str, &[&str]); 7] = [
     (
         "Run a cluster of several machines",
         &[
+            "service",
             "init",
             "coordinator",
             "worker",

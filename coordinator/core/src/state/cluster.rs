@@ -395,6 +395,9 @@ impl Cluster {
                 };
                 self.add_token(step, record)
             }
+            Action::TrustTokenAdd { token, secret_hash, expires, note } => {
+                self.add_trust_token(step, *token, *secret_hash, *expires, note)
+            }
             Action::TokenRevoke { token } => self.revoke_token(step, *token),
             Action::MemberAdmit { token, admission, replacing } => {
                 self.admit_member(step, token.as_ref(), admission, *replacing)

@@ -647,6 +647,13 @@ pub enum Action {
         host: HostKey,
         survey: HostSurvey,
     },
+    /// Adds a token with which one worker joins and is trusted.
+    TrustTokenAdd {
+        token: TokenId,
+        secret_hash: [u8; 32],
+        expires: Timestamp,
+        note: String,
+    },
     /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {

@@ -653,6 +653,13 @@ pub fn trusted(peer: &str) -> RowKey {
     key(CLUSTER, Table::Membership, &rest)
 }
 
+/// The row that marks a join token as one that grants trust.
+pub fn trust_token(token: TokenId) -> RowKey {
+    let mut rest = vec![9];
+    rest.extend_from_slice(&token.0.to_be_bytes());
+    key(CLUSTER, Table::Membership, &rest)
+}
+
 pub fn cursor(cursor: CursorKey) -> RowKey {
     let (tag, number) = match cursor {
         CursorKey::Job(job) => (0, job.0),

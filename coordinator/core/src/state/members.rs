@@ -65,6 +65,8 @@ pub(super) struct Membership {
     pub(super) draining: BTreeMap<HostKey, Draining>,
     /// Peer ids of the member workers that are trusted to assert a user's identity (see `trust`).
     trusted: BTreeSet<String>,
+    /// The tokens whose worker is trusted when it joins.
+    trust_tokens: BTreeSet<TokenId>,
 }
 
 impl Membership {
@@ -95,6 +97,9 @@ impl Membership {
             Some(8) => {
                 let peer = std::str::from_utf8(&rest[1..]).map_err(|error| error.to_string())?;
                 self.trusted.insert(peer.to_owned());
+            }
+            Some(9) => {
+                self.trust_tokens.insert(decode(value)?);
             }
             _ => return Err("no such row".to_owned()),
         }
@@ -176,6 +181,9 @@ impl Cluster {
         for old in old {
             tokens.remove(&old);
             step.delete(keys::token(old));
+            if self.membership.trust_tokens.remove(&old) {
+                step.delete(keys::trust_token(old));
+            }
         }
         step.put(keys::token(token.id), &token);
         tokens.insert(token.id, token);
@@ -305,6 +313,10 @@ impl Cluster {
         if uses && let Some(token) = claim.and_then(|claim| self.membership.tokens.get_mut(&claim.token)) {
             token.uses_left = token.uses_left.saturating_sub(1);
             step.put(keys::token(token.id), &*token);
+        }
+        // A repeated join uses no token, so it cannot undo `lote host distrust`.
+        if uses && claim.is_some_and(|claim| self.grants_trust(claim.token)) {
+            self.set_trust(step, &admission.peer, true);
         }
         match (replaced, replacing) {
             (Some(peer), Replacing::AtOnce) => self.drop_member(step, &peer),

@@ -268,6 +268,7 @@ impl Action {
             Action::JobPatch { patch, .. } if patch.may_idle.is_some() || patch.faults.is_some() => {
                 ClusterVersion::V12
             }
+            Action::TrustTokenAdd { .. } => ClusterVersion::V12,
             Action::JobAdd { spec } if needs_12(spec) => ClusterVersion::V12,
             Action::JobsMake { jobs } if jobs.iter().any(|job| needs_12(&job.spec)) => ClusterVersion::V12,
             Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,

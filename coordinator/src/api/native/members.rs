@@ -15,7 +15,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
     ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members,
-    Removal, TokenView, Tokens,
+    NewToken, Removal, TokenView, Tokens,
 };
 use lote_api::states::{MemberState, Reported, TokenState};
 use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
@@ -62,16 +62,6 @@ pub fn service(config: &mut web::ServiceConfig, admin: Admin) {
         .page(For::Operator, Method::POST, "/lote/lease", set_lease)
         .page(For::Operator, Method::GET, "/lote/clock", time)
         .page(For::Operator, Method::POST, "/lote/clock", set_time);
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct NewToken {
-    pub role: MemberRole,
-    pub uses: u32,
-    pub expires_seconds: u64,
-    #[serde(default)]
-    pub note: String,
 }
 
 /// An error response in the Azure Batch API's format, which our client parses.
@@ -148,6 +138,10 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
+    if wanted.grants_trust && (wanted.role != MemberRole::Worker || wanted.uses != 1) {
+        let message = "a token that grants trust admits exactly one worker; create one for each machine";
+        return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
+    }
     let authority = match doors.authority.fingerprint() {
         Ok(authority) => authority,
         Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string()),
@@ -161,13 +155,18 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
         Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string()),
     };
     let expires = clock::wall().plus_ms(wanted.expires_seconds.saturating_mul(1000));
-    let action = Action::TokenAdd {
-        token: id,
-        secret_hash: token::hash(&secret),
-        role: wanted.role,
-        expires,
-        uses: wanted.uses,
-        note: wanted.note,
+    let secret_hash = token::hash(&secret);
+    let action = if wanted.grants_trust {
+        Action::TrustTokenAdd { token: id, secret_hash, expires, note: wanted.note }
+    } else {
+        Action::TokenAdd {
+            token: id,
+            secret_hash,
+            role: wanted.role,
+            expires,
+            uses: wanted.uses,
+            note: wanted.note,
+        }
     };
     let shown = MadeToken {
         id: id.to_string(),
@@ -221,6 +220,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
         made: token.made.to_string(),
         expires: token.expires.to_string(),
         note: token.note.clone(),
+        grants_trust: cluster.grants_trust(token.id),
     });
     shown.collect()
 }

@@ -5,9 +5,10 @@ use super::refuse;
 use crate::state::access::User;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
+use crate::state::records::TokenRecord;
 use crate::state::reply::{MembershipCode as Code, Outcome, Reply};
 use crate::state::step::Step;
-use lote_types::model::MemberRole;
+use lote_types::model::{MemberRole, Timestamp, TokenId};
 
 /// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at least once. No peer has this id.
 const DECIDED: &str = "";
@@ -32,6 +33,35 @@ impl Cluster {
         user.by.as_deref().is_none_or(|worker| self.is_trusted(worker))
     }
 
+    pub fn grants_trust(&self, token: TokenId) -> bool {
+        self.membership.trust_tokens.contains(&token)
+    }
+
+    pub(in crate::state) fn add_trust_token(
+        &mut self,
+        step: &mut Step,
+        id: TokenId,
+        secret_hash: [u8; 32],
+        expires: Timestamp,
+        note: &str,
+    ) -> Reply {
+        let record = TokenRecord {
+            id,
+            secret_hash,
+            role: MemberRole::Worker,
+            made: step.now,
+            expires,
+            uses_left: 1,
+            revoked: false,
+            note: note.to_owned(),
+        };
+        self.add_token(step, record)?;
+
+        self.membership.trust_tokens.insert(id);
+        step.put(keys::trust_token(id), &id);
+        Ok(Outcome::Done)
+    }
+
     pub(in crate::state) fn trust_host(&mut self, step: &mut Step, peer: &str, is_trusted: bool) -> Reply {
         let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
@@ -40,6 +70,11 @@ impl Cluster {
                 format!("`{}` is a coordinator; the worker of a machine vouches for its users", member.name);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
+        self.set_trust(step, peer, is_trusted);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn set_trust(&mut self, step: &mut Step, peer: &str, is_trusted: bool) {
         if self.membership.trusted.insert(DECIDED.to_owned()) {
             step.put(keys::trusted(DECIDED), &true);
         }
@@ -53,7 +88,6 @@ impl Cluster {
             false => self.distrust(step, peer),
             true => {}
         }
-        Ok(Outcome::Done)
     }
 
     /// Withdraws trust from a peer, even if the peer is no longer a member.
@@ -68,10 +102,38 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::state::Replacing;
+    use crate::state::command::TokenClaim;
     use crate::state::records::ClusterSettings;
     use crate::state::reply::RefusalCode;
     use crate::state::testing::{World, coordinator, worker};
     use crate::state::{Action, Admission};
+
+    #[test]
+    fn a_token_grants_trust_once() {
+        let mut w = World::new();
+        let settings =
+            ClusterSettings { cluster_id: "id".to_owned(), lease_ms: 2_000, ca_certificate: String::new() };
+        w.ok(Action::ClusterInit { settings: Box::new(settings) });
+        let token = TokenId(1);
+        let secret_hash = [7; 32];
+        let expires = w.cluster.clock().plus_ms(3_600_000);
+        let join = |peer: &str| Action::MemberAdmit {
+            token: Some(TokenClaim { token, secret_hash }),
+            admission: Box::new(worker(peer)),
+            replacing: Replacing::AtOnce,
+        };
+
+        w.ok(Action::TrustTokenAdd { token, secret_hash, expires, note: String::new() });
+        assert!(w.reload().grants_trust(token));
+        w.ok(join("first"));
+        assert!(w.reload().is_trusted("first"));
+        assert_eq!(w.act(join("second")).unwrap_err().code, RefusalCode::Membership(Code::TokenUsedUp));
+
+        w.ok(Action::HostTrust { peer: "first".to_owned(), is_trusted: false });
+        w.ok(join("first"));
+        assert!(!w.cluster.is_trusted("first"));
+        assert_eq!(w.reload().digest(), w.cluster.digest());
+    }
 
     #[test]
     fn a_worker_vouches_for_people_while_the_operator_trusts_it() {

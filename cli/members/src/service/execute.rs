@@ -1,0 +1,256 @@
+//! Takes the steps of a plan.
+
+use super::layout::{self, USER};
+use super::plan::InstallStep;
+use super::system::{self, run, systemctl, tool};
+use super::variables::{self, Variables};
+use super::{invite, process, survey};
+use crate::cluster::{self, SavedWorker};
+use crate::folder::remove;
+use crate::up_process::UpProcess;
+use anyhow::{Context, anyhow, ensure};
+use lote_api::status::{self, Status};
+use lote_client::runtime::block_on_one;
+use lote_client::{Client, data_dir, local_worker, pass};
+use lote_coordinator::join::token::Token;
+use lote_shared::model::MemberRole::{self, Coordinator, Worker};
+use lote_shared::network::Identity;
+use lote_shared::pass::socket_of_people;
+use lote_shared::voucher::SOCKETS;
+use rustix::process::Signal;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+pub fn step(step: &InstallStep) -> anyhow::Result<()> {
+    match step {
+        InstallStep::CopyProgram => system::write(layout::program(), &fs::read(survey::THIS_PROGRAM)?, 0o755),
+        InstallStep::CreateUser => create_user(),
+        InstallStep::WriteFile((path, text)) => system::write(Path::new(path), text.as_bytes(), 0o644),
+        InstallStep::ReloadSystemd => reload_systemd(),
+        InstallStep::AddSettings(role, added) => add_settings(*role, added),
+        InstallStep::CheckSettings(role) => check_settings(*role),
+        InstallStep::StopProcess(_, id) => process::stop(*id, Signal::TERM),
+        InstallStep::HandOverFolder => hand_over_folder(),
+        InstallStep::CreateCluster => create_cluster(),
+        InstallStep::Join(token) => join(token),
+        InstallStep::JoinOwnCluster => join_own_cluster(),
+        InstallStep::Start { role, restarts } => start(*role, *restarts),
+        InstallStep::CreatePool => create_pool(),
+        InstallStep::ScheduleBackups => schedule_backups(),
+        InstallStep::LinkSlurm => {
+            run(Command::new(layout::program()).args(["slurm", "install", layout::LOCAL_BIN])).map(drop)
+        }
+        InstallStep::FinishCluster => finish_cluster(),
+        InstallStep::EndTasks => end_tasks(),
+        InstallStep::Disable(unit) => systemctl(&["stop", unit]).and_then(|()| systemctl(&["disable", unit])),
+        InstallStep::Delete(path) => remove(path),
+    }
+}
+
+fn create_user() -> anyhow::Result<()> {
+    let group: &[&str] =
+        if system::id_of("group", USER)?.is_some() { &["--gid", USER] } else { &["--user-group"] };
+    let options = ["--system", "--home-dir", layout::DATA, "--shell", "/usr/sbin/nologin"];
+    run(tool("useradd").args(options).args(group).arg(USER)).map(drop)
+}
+
+fn reload_systemd() -> anyhow::Result<()> {
+    systemctl(&["daemon-reload"])?;
+
+    // Older versions of logind reload on this signal, but refuse `systemctl reload`.
+    let logind = system::main_process("systemd-logind.service")?.and_then(UpProcess::with_id);
+    logind.map_or(Ok(()), |logind| logind.signal(Signal::HUP))
+}
+
+/// Appends the variables, which thereby override earlier lines.
+fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
+    let path = layout::settings_file(role);
+    let mut text = system::read_if_present(&path)?.unwrap_or_else(|| {
+        format!("# `lote {role} --help` names the variables. After a change: systemctl restart lote-{role}")
+    });
+    if !text.ends_with('\n') {
+        text.push('\n');
+    }
+
+    text.extend(added.iter().map(|(name, value)| variables::line(name, value)));
+    system::write(&path, text.as_bytes(), 0o600)
+}
+
+fn settings(role: MemberRole) -> anyhow::Result<Variables> {
+    Ok(variables::parse(&system::read_if_present(&layout::settings_file(role))?.unwrap_or_default()))
+}
+
+/// The installed program, with the user, variables and folder of a service.
+fn as_service(role: MemberRole) -> anyhow::Result<Command> {
+    let mut command = Command::new(layout::program());
+    command.current_dir("/").env_clear().env("PATH", system::PATH).envs(settings(role)?);
+    command.env("LOTE_DATA_DIR", layout::folder(role)).env_remove("LOTE_JOIN");
+
+    if role == Coordinator {
+        let id = |option| anyhow::Ok(run(tool("id").args([option, USER]))?.parse::<u32>()?);
+        let user = id("-u")?;
+        ensure!(user != 0, "the user {USER} has root's id; give that user an id of its own");
+        command.uid(user).gid(id("-g")?);
+    }
+    Ok(command)
+}
+
+fn prepare(role: MemberRole, token: Option<&Token>) -> anyhow::Result<()> {
+    let mut command = as_service(role)?;
+    if let Some(token) = token {
+        command.env("LOTE_JOIN", token.text()?);
+    }
+    run(command.args(["service", &format!("prepare-{role}")])).map(drop)
+}
+
+/// Also checks the unit as systemd has loaded it, because files in `/etc/systemd` override ours.
+fn check_settings(role: MemberRole) -> anyhow::Result<()> {
+    let unit = layout::unit(role);
+    let remedy = format!("`systemctl cat {unit}` shows the files that override Lote's own");
+    let program = layout::program().display().to_string();
+    ensure!(
+        system::property(unit, "ExecStart")?.contains(&program),
+        "{unit} does not run {program}; {remedy}"
+    );
+    ensure!(
+        role == Worker || system::property(unit, "User")? == USER,
+        "{unit} does not run as the user {USER}; {remedy}"
+    );
+
+    prepare(role, None)
+}
+
+/// Any other owner of the common folder could replace the worker's folder, whose content root acts on.
+fn claim_data_folder() -> anyhow::Result<()> {
+    fs::create_dir_all(layout::DATA)?;
+    std::os::unix::fs::chown(layout::DATA, Some(0), Some(0))?;
+    run(tool("chmod").args(["go+x,go-w", layout::DATA])).map(drop)
+}
+
+fn hand_over_folder() -> anyhow::Result<()> {
+    claim_data_folder()?;
+    let folder = layout::folder(Coordinator);
+    fs::create_dir_all(folder)?;
+
+    // Follow a link to another disk only if root has made that link.
+    let is_roots = fs::symlink_metadata(folder)?.uid() == 0;
+    let folder = if is_roots { folder.canonicalize()? } else { folder.to_owned() };
+    run(tool("chown").args(["-hR", &format!("{USER}:")]).arg(folder)).map(drop)
+}
+
+fn create_cluster() -> anyhow::Result<()> {
+    system::write(Path::new(layout::UNFINISHED), b"", 0o644)?;
+    if data_dir::is_member(layout::folder(Coordinator)) {
+        return Ok(());
+    }
+
+    let name = settings(Coordinator)?.remove("LOTE_NAME").map(|name| format!("--name={name}"));
+    run(as_service(Coordinator)?.arg("init").args(name)).map(drop)
+}
+
+fn join(token: &Token) -> anyhow::Result<()> {
+    let unit = layout::unit(token.role);
+    let was_member = data_dir::is_member(layout::folder(token.role));
+    claim_data_folder()?;
+    systemctl(&["stop", unit])?;
+
+    let joined = prepare(token.role, Some(token));
+    // A refused token must not leave a member stopped.
+    if was_member {
+        systemctl(&["start", unit])?;
+    }
+    joined
+}
+
+fn join_own_cluster() -> anyhow::Result<()> {
+    // A new cluster needs a moment to reach the version that has such tokens.
+    join(&wait_for(Coordinator, || invite::token(layout::folder(Coordinator), true))?)
+}
+
+fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
+    let unit = layout::unit(role);
+    claim_data_folder()?;
+    systemctl(&["enable", unit])?;
+    systemctl(&[if restarts { "restart" } else { "start" }, unit])?;
+
+    if role == Coordinator {
+        return wait_for(role, cluster_status).map(drop);
+    }
+    let peer = Identity::load_or_create(&layout::folder(Worker).join("identity"))?.peer();
+    let socket = Path::new(SOCKETS).join(socket_of_people(&peer.to_string()));
+    wait_for(role, || {
+        ensure!(local_worker::is_listening(&socket), "the worker does not answer");
+        Ok(())
+    })?;
+    check_connection()
+}
+
+/// Joining uses another port than all later traffic, so a firewall may allow only the former.
+fn check_connection() -> anyhow::Result<()> {
+    let saved: SavedWorker = cluster::facts(layout::folder(Worker))?.context("the worker has not joined")?;
+    let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
+    let places: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
+    if !places.iter().any(|place| pass::connects(&format!("tcp://{place}"))) {
+        eprintln!(
+            "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote docs requirements`)",
+            places.join(", ")
+        );
+    }
+    Ok(())
+}
+
+fn host_and_port(multiaddr: &str) -> Option<String> {
+    match multiaddr.split('/').collect::<Vec<_>>()[..] {
+        ["", "ip6", host, "tcp", port, ..] => Some(format!("[{host}]:{port}")),
+        ["", _, host, "tcp", port, ..] => Some(format!("{host}:{port}")),
+        _ => None,
+    }
+}
+
+/// Repeats `attempt` while the service's present process lives.
+fn wait_for<T>(role: MemberRole, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let unit = layout::unit(role);
+    let process = system::main_process(unit)?.and_then(UpProcess::with_id);
+    let is_running = || process.as_ref().is_some_and(UpProcess::is_running);
+    system::retry(is_running, attempt).map_err(|error| anyhow!("{error:#}\n{}", system::log_tail(unit)))
+}
+
+fn cluster_status() -> anyhow::Result<Status> {
+    block_on_one(Client::of_one(layout::folder(Coordinator))?.fetch(status::PATH))?
+}
+
+fn create_pool() -> anyhow::Result<()> {
+    if cluster_status()?.pools.is_empty() {
+        run(as_service(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
+    }
+    wait_for(Worker, || {
+        ensure!(cluster_status()?.hosts.iter().any(|host| host.nodes > 0), "the pool gets no machine");
+        Ok(())
+    })
+}
+
+fn schedule_backups() -> anyhow::Result<()> {
+    run(tool("install").args(["-d", "-m", "700", "-o", USER, layout::BACKUPS]))?;
+    systemctl(&["enable", "--now", layout::BACKUP_TIMER])
+}
+
+fn finish_cluster() -> anyhow::Result<()> {
+    systemctl(&["start", layout::BACKUP_SERVICE])
+        .map_err(|_| anyhow!(system::log_tail(layout::BACKUP_SERVICE)))?;
+    remove(Path::new(layout::UNFINISHED))
+}
+
+fn end_tasks() -> anyhow::Result<()> {
+    // On this signal the worker reports the ends, so that the tasks can start elsewhere.
+    let unit = layout::unit(Worker);
+    if let Some(worker) = system::main_process(unit)? {
+        process::stop(worker, Signal::INT)?;
+    }
+    systemctl(&["stop", unit])?;
+
+    // A worker that was stopped earlier has left its tasks running.
+    process::keepers()?.into_iter().try_for_each(|keeper| process::stop(keeper, Signal::TERM))
+}

@@ -1,0 +1,57 @@
+//! `lote service invite`: prints the line with which other machines join.
+
+use crate::allow_join::{create_token, worker_token};
+use lote_api::members::NewToken;
+use lote_client::runtime::block_on_one;
+use lote_client::{Client, data_dir};
+use lote_coordinator::join::token::Token;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+const MACHINES_MAX: u32 = 20;
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Trust the machine, so that its users can submit jobs. Root there can then act as any user. The line works once
+    #[arg(long)]
+    trust: bool,
+    /// Data folder of the running cluster
+    #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = data_dir::parser())]
+    data_dir: PathBuf,
+}
+
+pub fn main(arguments: &Arguments) -> anyhow::Result<()> {
+    print(&arguments.data_dir, arguments.trust)
+}
+
+pub fn token(data_dir: &Path, grants_trust: bool) -> anyhow::Result<Token> {
+    let uses = if grants_trust { 1 } else { MACHINES_MAX };
+    let wanted = NewToken { uses, grants_trust, ..worker_token("lote service") };
+    let text = block_on_one(create_token(&Client::of(data_dir)?, &wanted))??;
+    Ok(Token::parse(&text)?)
+}
+
+pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
+    let token = token(data_dir, grants_trust)?;
+    let line = format!("lote service install --join {}", token.text()?);
+    if grants_trust {
+        println!("Run this line as root on one machine, within an hour:\n\n  {line}\n");
+        println!("Users of that machine can then submit jobs, and root there can act as any user.");
+    } else {
+        println!(
+            "Run this line as root on up to {MACHINES_MAX} other machines, within an hour:\n\n  {line}\n"
+        );
+        println!(
+            "Those machines run tasks. For a machine where users also submit jobs, use `lote service invite --trust`."
+        );
+    }
+
+    let is_loopback = |address: &String| address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+    if token.addresses.iter().all(is_loopback) {
+        eprintln!(
+            "lote: warning: other machines cannot reach {}; run `lote service install --advertise HOST`",
+            token.addresses.join(", ")
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! `lote service`: runs Lote under systemd.
+//!
+//! For root, `survey` looks at the machine, `plan` decides the steps, and `execute` takes them; `--dry-run` only prints them. Each
+//! run starts from what it finds, so a second run completes an interrupted one. For other users, see `personal`.
+
+mod execute;
+mod invite;
+mod layout;
+mod personal;
+mod plan;
+mod prepare;
+mod process;
+mod survey;
+mod system;
+mod variables;
+
+use crate::member_settings::{CoordinatorArguments, WorkerArguments};
+use anyhow::ensure;
+use lote_client::secret_arguments;
+use lote_coordinator::join::token::Token;
+use plan::{InstallRequest, InstallStep};
+use std::path::Path;
+use std::process::ExitCode;
+use survey::Survey;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Service {
+    /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user: start your personal queue at boot.
+    Install(InstallArguments),
+    /// Print the line that adds machines to the lab.
+    Invite(invite::Arguments),
+    /// Undo `install`, and keep all data. As root, this ends the tasks on this machine.
+    Uninstall {
+        /// Print the steps, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Check a coordinator's settings, or join with them; started by `install`.
+    #[command(hide = true)]
+    PrepareCoordinator(Box<CoordinatorArguments>),
+    /// Check a worker's settings, or join with them; started by `install`.
+    #[command(hide = true)]
+    PrepareWorker(Box<WorkerArguments>),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct InstallArguments {
+    /// Join the cluster of this token, as a worker or as a coordinator, whichever the token is for
+    #[arg(long, env = "LOTE_JOIN", value_name = "TOKEN")]
+    join: Option<String>,
+    /// Name or address by which other machines reach this one [default: as for `lote coordinator` and `lote worker`]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// Do not link sbatch and Slurm's other commands into /usr/local/bin
+    #[arg(long)]
+    no_slurm: bool,
+    /// Print the steps, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// For a personal queue, after `--`: options of `lote up`
+    #[arg(last = true, value_name = "OPTION")]
+    up_options: Vec<String>,
+}
+
+pub fn main(command: Service) -> anyhow::Result<ExitCode> {
+    let is_root = rustix::process::geteuid().is_root();
+    match command {
+        Service::Install(arguments) if is_root => install(arguments),
+        Service::Install(arguments) => personal::install(&arguments),
+        Service::Uninstall { dry_run } if is_root => uninstall(dry_run),
+        Service::Uninstall { dry_run } => personal::uninstall(dry_run),
+        Service::Invite(arguments) => invite::main(&arguments),
+        Service::PrepareCoordinator(arguments) => prepare::coordinator(*arguments),
+        Service::PrepareWorker(arguments) => prepare::worker(*arguments),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn install(arguments: InstallArguments) -> anyhow::Result<()> {
+    let token = secret_arguments::take_token(arguments.join)?.as_deref().map(Token::parse).transpose()?;
+    ensure!(
+        arguments.up_options.is_empty(),
+        "options after `--` are for a personal queue; those of a lab go into /etc/default/lote-coordinator and /etc/default/lote-worker"
+    );
+    if let Some(host) = &arguments.advertise {
+        ensure!(
+            crate::settings::is_host(host),
+            "--advertise {host}: give a name or an address, without a port"
+        );
+    }
+
+    let _lock = system::lock()?;
+    let survey = Survey::take()?;
+    let request = InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
+    let plan = plan::install(&survey, &request)?;
+    for note in &plan.notes {
+        eprintln!("lote: {note}");
+    }
+    take_steps(&plan.steps, arguments.dry_run)?;
+    if arguments.dry_run {
+        return Ok(());
+    }
+
+    println!("Lote runs on this machine, and starts at boot.");
+    if plan.creates_cluster {
+        invite::print(Path::new(lote_client::data_dir::OF_SERVICE), false)?;
+    } else if request.token.is_none() {
+        println!("`lote service invite` on a coordinator's machine prints the line that adds machines.");
+    }
+    Ok(())
+}
+
+fn uninstall(dry_run: bool) -> anyhow::Result<()> {
+    let _lock = system::lock()?;
+    take_steps(&plan::uninstall(&survey::Installation::find()?), dry_run)?;
+    println!(
+        "The program, its settings, the user {}, {} and {} stay. `lote service install` starts Lote again.",
+        layout::USER,
+        layout::DATA,
+        layout::BACKUPS
+    );
+    Ok(())
+}
+
+fn take_steps(steps: &[InstallStep], dry_run: bool) -> anyhow::Result<()> {
+    // Root's own umask may close new folders to the user `lote` and to tasks.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    steps.iter().try_for_each(|step| announce(step, dry_run, || execute::step(step)))
+}
+
+/// Prints a step, and takes it unless this is a dry run.
+fn announce(
+    step: impl std::fmt::Display,
+    dry_run: bool,
+    take: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    if dry_run {
+        println!("would {step}");
+        return Ok(());
+    }
+    println!("- {step}");
+    take().map_err(|error| anyhow::anyhow!("could not {step}: {error:#}"))
+}

@@ -1,0 +1,108 @@
+//! Calls systemd and the other tools of the system.
+
+use anyhow::{Context, bail, ensure};
+use lote_shared::clock;
+use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// The services' `PATH`. Root's own may lack `sbin` after `su`, or begin with a user's folder.
+pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const LOCK: &str = "/run/lote-service.lock";
+const WAIT_MAX: Duration = Duration::from_secs(180);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// Checks that systemd runs, and keeps a second `lote service` out.
+pub fn lock() -> anyhow::Result<File> {
+    ensure!(
+        has_systemd(),
+        "systemd does not run on this machine; `lote docs deploy/README` shows how to start a lab without it"
+    );
+    let file = File::options().create(true).append(true).mode(0o600).open(LOCK).context(LOCK)?;
+    file.try_lock().context("another `lote service` is running; wait for its end")?;
+    Ok(file)
+}
+
+pub fn tool(name: &str) -> Command {
+    let mut command = Command::new(name);
+    command.env("PATH", PATH).env_remove("LOTE_JOIN").current_dir("/");
+    command
+}
+
+/// Runs a command, and returns its output. Its complaint becomes the error.
+pub fn run(command: &mut Command) -> anyhow::Result<String> {
+    let name = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("starting {name}"))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+    }
+
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        "" => bail!("{name} ended with {}", output.status),
+        complaint => bail!("{}", complaint.trim_start_matches("lote: ")),
+    }
+}
+
+pub fn systemctl(words: &[&str]) -> anyhow::Result<()> {
+    run(tool("systemctl").args(words)).map(drop)
+}
+
+pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
+    let value = run(tool("systemctl").args(["show", &format!("--property={name}"), "--value", unit]));
+    value.with_context(|| format!("asking systemd about {unit}"))
+}
+
+pub fn main_process(unit: &str) -> anyhow::Result<Option<i32>> {
+    let id = property(unit, "MainPID")?;
+    let id: i32 = id.parse().with_context(|| format!("systemd gives `{id}` as the process of {unit}"))?;
+    Ok((id != 0).then_some(id))
+}
+
+/// The end of a unit's log, for an error message.
+pub fn log_tail(unit: &str) -> String {
+    match run(tool("journalctl").args(["--unit", unit, "--lines=8", "--output=cat", "--quiet"])) {
+        Ok(lines) => format!("`journalctl -u {unit}` ends with:\n{lines}"),
+        Err(error) => format!("`journalctl -u {unit}` fails: {error:#}"),
+    }
+}
+
+/// The id of a name in the database `passwd` or `group`.
+pub fn id_of(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
+    const NOT_FOUND: i32 = 2;
+
+    let output = tool("getent").args([database, name]).output().context("starting getent")?;
+    if output.status.code() == Some(NOT_FOUND) {
+        return Ok(None);
+    }
+    let id = String::from_utf8_lossy(&output.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
+    id.map(Some).with_context(|| format!("`getent {database} {name}` prints no id"))
+}
+
+pub fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
+    let exists = path.try_exists().with_context(|| format!("looking for {}", path.display()))?;
+    exists.then(|| lote_client::text::read(path)).transpose()
+}
+
+pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    }
+    lote_client::private_file::write_with_mode(path, content, mode)
+}
+
+/// Repeats `attempt` until it succeeds, for a limited time and while `has_hope`. Otherwise returns its last error.
+pub fn retry<T>(has_hope: impl Fn() -> bool, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = clock::monotonic() + WAIT_MAX;
+    loop {
+        match attempt() {
+            Err(_) if has_hope() && clock::monotonic() < deadline => std::thread::sleep(LOOK_EVERY),
+            outcome => return outcome,
+        }
+    }
+}
