@@ -37,6 +37,7 @@ class Machine:
             install {Path(__file__).with_name("stand_in_systemctl.sh")} /run/systemctl
             mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work none /etc
             for folder in /usr/local /var /home /sys/fs/cgroup; do mount -t tmpfs -o mode=755 none $folder; done
+            mkdir -m 1777 /var/tmp
             install -D /run/systemctl /usr/local/sbin/systemctl
             echo 'tail /run/units/$2.log' | sed '1i#!/bin/sh' | install /dev/stdin /usr/local/sbin/journalctl
             printf '127.0.0.1 localhost\n10.9.0.1 node1\n10.9.0.2 node2\n' >/etc/hosts
@@ -209,8 +210,10 @@ def test_backups_rotate_only_after_a_complete_one(machines):
     chunk = first.root("find /var/backups/lote/lote-000002-*/content -type f -size +100k").split()[0]
     first.root(f"echo rot | dd of={chunk} conv=notrunc; {BACKUP}")
     assert first.backups() == [2, 3]
-    assert first.root(f"stat -c %h {chunk}") == "1", "a damaged chunk is fetched again"
-    assert first.root("find /var/backups/lote/lote-000003-* -type f -links 2"), "the others are shared"
+    assert "differ" in first.root(
+        f"cmp {chunk} /var/backups/lote/lote-000003-*/content/chunks/*/{Path(chunk).name}", 1
+    ), "a damaged chunk is fetched again"
+    assert first.root("find /var/backups/lote/lote-000003-*/content/chunks -type f -links 2"), "the others are shared"
     assert first.root("stat -c %a /var/backups/lote /var/backups/lote/*").split() == ["700"] * 4
 
     first.root("systemctl stop lote-coordinator.service")

@@ -37,6 +37,11 @@ pub fn default_folder() -> anyhow::Result<PathBuf> {
     Ok(folder)
 }
 
+/// Whether the folder has no cluster yet, and so becomes a personal queue.
+pub fn is_new(data_dir: &Path) -> bool {
+    !data_dir.join(ACCOUNT_FILE).exists() && !data_dir::is_member(data_dir)
+}
+
 pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     let settings = arguments.clone().resolve()?;
     let data_dir = &std::path::absolute(&settings.data_dir)?;
@@ -53,7 +58,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     }
 
     let folder = Folder::open(data_dir)?;
-    let is_new = !data_dir.join(ACCOUNT_FILE).exists() && !data_dir::is_member(data_dir);
+    let is_new = is_new(data_dir);
     if is_new {
         fs::set_permissions(data_dir, Permissions::from_mode(0o700))
             .with_context(|| format!("making {} private", data_dir.display()))?;

@@ -217,7 +217,8 @@ impl UpArguments {
             None if self.detach => crate::detach::default_folder()?,
             None => DEFAULT_DATA_DIR.into(),
         };
-        let (usual_workers, usual_cores) = if personal::is_personal(&data_dir) {
+        let becomes_personal = self.detach && crate::detach::is_new(&data_dir);
+        let (usual_workers, usual_cores) = if becomes_personal || personal::is_personal(&data_dir) {
             (1, std::thread::available_parallelism().map_or(1, usize::from).try_into()?)
         } else {
             (DEFAULT_WORKERS, DEFAULT_CORES)
