@@ -63,8 +63,9 @@ class Guest:
         self.qemu = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def wait_for_boot(self) -> None:
-        while not self._line().endswith(b"booted\n"):
-            pass
+        while not (line := self._line()).endswith(b"booted\n"):
+            code, _, output = line.partition(b" ")
+            assert code != b"1", base64.b64decode(output).decode(errors="replace")
 
     def run(self, script: str) -> str:
         """Runs a script as root, and returns its output."""
@@ -74,8 +75,8 @@ class Guest:
         assert code == b"0", f"{script}\n{said}"
         return said
 
-    def reboot(self) -> None:
-        self._send("systemctl reboot")
+    def reboot(self, script: str = "systemctl reboot || true") -> None:
+        self._send(script)
         self.wait_for_boot()
 
     def close(self) -> None:

@@ -143,6 +143,8 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
 
-    assert lab.root("anna 'sbatch --wait -o who --wrap whoami; cat who'").endswith("anna")
+    lab.reboot("lote host reboot node1")
+    lab.root("until_there sh -c 'lote host show node1 | grep rebooted'")
+    assert lab.root("anna 'sbatch --wait -w node1 -o who --wrap whoami; cat who'").endswith("anna")
     lab.root("systemctl is-active lote-backup.timer", "systemctl start lote-backup")
     assert lab.root("stat -c '%U %a' /var/backups/lote/lote-000002-*") == "lote 700"

@@ -36,7 +36,8 @@ class Machine:
             touch /run/download/lote; mount --bind -o ro {binary()} /run/download/lote
             install {Path(__file__).with_name("stand_in_systemctl.sh")} /run/systemctl
             mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work none /etc
-            for folder in /usr/local /var /home /sys/fs/cgroup; do mount -t tmpfs -o mode=755 none $folder; done
+            for folder in /usr/local /var /home; do mount -t tmpfs -o mode=755 none $folder; done
+            umount --lazy /sys/fs/cgroup
             mkdir -m 1777 /var/tmp
             install -D /run/systemctl /usr/local/sbin/systemctl
             echo 'tail /run/units/$2.log' | sed '1i#!/bin/sh' | install /dev/stdin /usr/local/sbin/journalctl
