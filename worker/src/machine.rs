@@ -9,6 +9,7 @@ mod offer;
 pub mod reader;
 
 pub use driver::{Card, GpuLook, Reading};
+pub use gpus::AMD_GPUS;
 pub(crate) use gpus::VISIBLE_GPUS;
 pub use reader::read_gpus;
 
@@ -31,7 +32,9 @@ const NUMBER: &str = "LOTE_SLOT";
 /// The variable that lists a task's reserved cores, separated by commas.
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
-const GPUS: &str = "LOTE_GPUS";
+pub const GPUS: &str = "LOTE_GPUS";
+/// The variable that lists the UUIDs of the GPUs in [`GPUS`].
+pub const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
 
 /// Returns `variable`, or `None` inside a task, where the variable lists the task's resources and is not a setting.
 pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {

@@ -126,6 +126,8 @@ enum Command {
     Whoami(login::Whoami),
     /// Show the state of a running cluster.
     Status(status::Arguments),
+    /// Check each machine with real tasks: GPUs, network, MPI, folders, users, limits and services.
+    Doctor(lote_doctor::Arguments),
     /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
     Storage(storage::Storage),
@@ -166,6 +168,9 @@ enum Command {
     /// Print the completions of a word; the scripts of `completion` call this.
     #[command(hide = true)]
     Names(names::Arguments),
+    /// One check of `lote doctor`; runs as a task.
+    #[command(hide = true, name = lote_doctor::probes::COMMAND)]
+    DoctorProbe { request: String },
     /// Write the pages for `man` into a folder; for packages.
     #[command(hide = true)]
     Manual { folder: PathBuf },
@@ -272,6 +277,8 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Logout(logout) => login::logout(&logout),
         Command::Whoami(whoami) => login::whoami(&whoami),
         Command::Status(status) => status::main(status),
+        Command::Doctor(doctor) => lote_doctor::main(&doctor),
+        Command::DoctorProbe { request } => lote_doctor::probes::main(&request),
         Command::Storage(storage) => storage::main(storage),
         Command::Disk(disk) => disk::main(disk),
         Command::Upgrade(upgrade) => upgrade::main(upgrade),

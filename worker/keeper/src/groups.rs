@@ -26,7 +26,8 @@ use std::time::Duration;
 
 /// The number of idle groups kept for reuse, because creating a group takes longer than starting a process.
 const FREE_MAX: usize = 64;
-const CONTROLLERS: &str = "+cpuset +memory +pids";
+/// The controllers that enforce limits, as `cgroup.subtree_control` takes them.
+pub const CONTROLLERS: &str = "+cpuset +memory +pids";
 /// An attempt's limit on processes and threads is the machine's limit divided by this number.
 const PROCESS_SHARE: u64 = 4;
 

@@ -55,6 +55,7 @@ pub mod versions;
 mod warden;
 pub mod wire;
 
+pub use groups::CONTROLLERS;
 pub use spawn::MARKER;
 pub use startup::{Error, run};
 pub use tree::{has_children, is_of_a_task};

@@ -10,7 +10,7 @@ use std::path::Path;
 /// The environment variable that tells CUDA programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// The environment variable that tells programs which AMD GPUs they may use.
-pub(super) const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
+pub const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 /// Ray refuses [`AMD_GPUS`] without this variable.
 const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
 /// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By default CUDA puts the fastest first.
@@ -222,6 +222,14 @@ impl Gpus {
     /// The Unix groups that a process needs to open the offered GPUs.
     pub fn groups(&self) -> BTreeSet<u32> {
         self.offered.iter().flat_map(|gpu| &gpu.card).flat_map(|card| card.groups.iter().copied()).collect()
+    }
+
+    /// The UUIDs of these GPUs, if the driver has named all of them.
+    pub fn uuids(&self, names: &[String]) -> Option<Vec<String>> {
+        names
+            .iter()
+            .map(|name| self.named(std::slice::from_ref(name)).next()?.card.as_ref()?.uuid.clone())
+            .collect()
     }
 
     /// Whether the device of every GPU is known, so that a device filter cannot block a task's own GPU.

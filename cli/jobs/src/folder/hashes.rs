@@ -45,6 +45,13 @@ pub fn are_kept(folder: &Path) -> bool {
     path_for(folder).is_some_and(|path| path.exists())
 }
 
+/// Removes the cache of a folder that will not be sent again. A cache that stays is removed when it has become the oldest.
+pub fn forget(folder: &Path) {
+    if let Some(path) = path_for(folder) {
+        let _ = fs::remove_file(path);
+    }
+}
+
 fn open(path: &Path) -> Option<File> {
     if !path.exists() {
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent()?).ok()?;

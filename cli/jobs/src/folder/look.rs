@@ -29,6 +29,33 @@ pub async fn ask_hosts(
     folder: &str,
     needs: &JobNeeds,
 ) -> anyhow::Result<Sights> {
+    let (request, _marker) = mark(submission, folder);
+
+    let mut sights = post(client, person, LOOK_PATH, &request).await?;
+    if needs.depends_on_silent_hosts(&sights) {
+        sights = post(client, person, &format!("{LOOK_PATH}?{PATIENT_QUERY}"), &request).await?;
+    }
+
+    // A lost host counts only if the job has to wait for it.
+    if !needs.has_enough(sights.hosts.iter()) {
+        sights.hosts.extend(sights.lost.drain(..).filter(|host| is_silent(host) && needs.fits(host)));
+    }
+    Ok(sights)
+}
+
+/// Asks the hosts that the job may use, and waits for all their answers.
+pub async fn ask_patiently(
+    client: &Client,
+    person: Option<&Person>,
+    submission: &Submission,
+    folder: &str,
+) -> anyhow::Result<Sights> {
+    let (request, _marker) = mark(submission, folder);
+    post(client, person, &format!("{LOOK_PATH}?{PATIENT_QUERY}"), &request).await
+}
+
+/// Puts a marker into the folder, and builds the request that looks for the marker.
+fn mark(submission: &Submission, folder: &str) -> (Look, Option<Marker>) {
     let number = rand::random();
     let path = Path::new(folder).join(marker_name(number));
     let marker = File::create_new(&path).ok().map(|_| Marker(path));
@@ -45,17 +72,7 @@ pub async fn ask_hosts(
         name: submission.name.clone().unwrap_or_default(),
         after: submission.start.after.clone(),
     };
-
-    let mut sights = post(client, person, LOOK_PATH, &request).await?;
-    if needs.depends_on_silent_hosts(&sights) {
-        sights = post(client, person, &format!("{LOOK_PATH}?{PATIENT_QUERY}"), &request).await?;
-    }
-
-    // A lost host counts only if the job has to wait for it.
-    if !needs.has_enough(sights.hosts.iter()) {
-        sights.hosts.extend(sights.lost.drain(..).filter(|host| is_silent(host) && needs.fits(host)));
-    }
-    Ok(sights)
+    (request, marker)
 }
 
 /// Returns what the coordinator knows about a pool's hosts without asking them.

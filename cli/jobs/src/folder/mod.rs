@@ -10,6 +10,7 @@ mod rules;
 pub mod scan;
 mod sent;
 mod snapshot;
+pub mod trial;
 pub mod upload;
 mod warnings;
 

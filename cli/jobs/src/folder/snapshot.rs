@@ -78,6 +78,11 @@ impl Listed {
         Ok(Listed { scans, needs })
     }
 
+    /// Lists one folder, without the environments that it may need. Blocking.
+    pub fn alone(folder: &Path) -> anyhow::Result<Listed> {
+        Ok(Listed { scans: vec![Scan::of(folder, Purpose::Snapshot)?], needs: Needs::default() })
+    }
+
     /// The project's folder.
     pub fn folder(&self) -> &Path {
         &self.scans[0].root

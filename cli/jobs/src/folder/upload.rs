@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -216,6 +217,11 @@ pub async fn send(
     }
 }
 
+/// The blob that keeps the blocks of a folder's last upload from this machine.
+pub(super) fn working_blob(folder: &Path) -> String {
+    blake3::hash(format!("{} {folder:?}", machine::with_name(&machine::hash())).as_bytes()).to_string()
+}
+
 async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index) -> anyhow::Result<Sent> {
     let (ending, id) = archive::ending(index)?;
     let bytes = index.length() + ending.len() as u64;
@@ -224,9 +230,7 @@ async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index)
         Some(_) => {}
         None => client.ensure_container(container).await?,
     }
-    let working =
-        &blake3::hash(format!("{} {:?}", machine::with_name(&machine::hash()), scan.root).as_bytes())
-            .to_string();
+    let working = &working_blob(&scan.root);
     let stored = client.block_ids(container, working).await?;
     let blocks = split_changed(blocks(index, &ending), &stored);
     let ids: Vec<String> = blocks.iter().map(Block::id).collect();

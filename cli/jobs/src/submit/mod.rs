@@ -11,7 +11,7 @@ pub mod lists;
 pub mod notify;
 pub mod output;
 pub mod place;
-mod pools;
+pub mod pools;
 mod prepare;
 pub mod resources;
 mod results;

@@ -106,7 +106,8 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
     }
 }
 
-async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
+/// Sends a submission that fits into one request. The caller shows the warnings of the receipt.
+pub async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
     let body = vouched_body(person, request).await?;
     // The request's idempotency key keeps the cluster from creating the job twice.
     let post = || client.make_repeatable(PATH, &body, &request.id);

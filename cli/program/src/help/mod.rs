@@ -27,7 +27,7 @@ const COMMANDS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Start on this machine", &["up", "down", "demo"]),
-    ("Look", &["status", "usage", "events", "inspect", "console"]),
+    ("Look", &["status", "doctor", "usage", "events", "inspect", "console"]),
     ("Sign in", &["login", "logout", "whoami"]),
     ("Share the machines", &["pool", "fairshare", "limit", "person", "app"]),
     (

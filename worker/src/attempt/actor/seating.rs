@@ -3,7 +3,7 @@
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
 use crate::keeper::process::ProcessSpec;
-use crate::machine::{Holder, Machine, Seat, VISIBLE_GPUS};
+use crate::machine::{GPU_UUIDS, Holder, Machine, Seat, VISIBLE_GPUS};
 use crate::users::{TaskUsers, group_of};
 use lote_shared::model::VisibleGpus;
 use lote_shared::protocol::host::{Part, TaskLaunch};
@@ -104,6 +104,10 @@ impl AttemptActor {
         let of_gpus = names.map(|names| gpus.variables(&names, is_renumbered)).unwrap_or_default();
         let of_seat = self.seat.iter().flat_map(|seat| seat.settings());
         all.extend(of_seat.chain(of_gpus).map(|(name, value)| (name.to_owned(), value)));
+
+        if let Some(uuids) = gpus.uuids(self.gpus()).filter(|uuids| !uuids.is_empty()) {
+            all.insert(GPU_UUIDS.to_owned(), uuids.join(","));
+        }
     }
 
     pub(super) fn container_limits(&self) -> ResourceLimits {

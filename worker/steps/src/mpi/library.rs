@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 const NAME: &str = "libpmix.so.2";
 /// This variable overrides the library's path.
-const VARIABLE: &str = "LOTE_PMIX";
+pub const VARIABLE: &str = "LOTE_PMIX";
 pub(crate) const SEARCH_PATH: &str = "LD_LIBRARY_PATH";
 /// Where an installation has the library, seen from its programs.
 const FROM_PROGRAMS: [&str; 4] = ["../lib", "../lib64", "../lib/openmpi", "../lib64/openmpi"];

@@ -1,0 +1,84 @@
+//! `lote doctor`: checks each machine with real tasks (`docs/doctor.md`).
+//!
+//! ```text
+//! machines ─► checks ─► runner ─► a job on the machine ─► probes
+//!               └─► report
+//! ```
+//!
+//! The command is an ordinary client, and each probe is an ordinary task. So the caller gains no rights, and a probe meets the same
+//! obstacles as the caller's jobs.
+
+mod checks;
+mod machines;
+pub mod probes;
+mod report;
+mod runner;
+
+use anyhow::anyhow;
+use lote_client::interrupts::Interrupts;
+use lote_client::options::{ClientOptions, client};
+use lote_client::runtime::block_on_one;
+use lote_shared::spec::slurm::mail::{Event, Mail};
+use lote_terminal::output;
+use report::{Report, Topic};
+use runner::Runner;
+use std::io::IsTerminal;
+use std::pin::pin;
+use std::process::ExitCode;
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Check only these machines
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    host: Vec<String>,
+    /// Check only the machines of this pool, with tasks of this pool
+    #[arg(long)]
+    pool: Option<String>,
+    /// Make only the checks of these topics
+    #[arg(long, value_name = "TOPIC", value_delimiter = ',')]
+    only: Vec<Topic>,
+    /// Send a test mail from each machine to this address
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_mail)]
+    mail: Option<Mail>,
+    #[command(flatten)]
+    common: ClientOptions,
+}
+
+fn parse_mail(address: &str) -> anyhow::Result<Mail> {
+    let mail = Mail { to: vec![address.to_owned()], events: vec![Event::Begin], ..Mail::default() };
+    mail.check().map_err(|why| anyhow!(why))?;
+    Ok(mail)
+}
+
+pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    block_on_one(run(arguments))?
+}
+
+async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    let client = client(&arguments.common)?;
+    let cluster = machines::find(&client, arguments).await?;
+    let runner = Runner::new(client);
+    if std::io::stderr().is_terminal() {
+        eprintln!("lote: running a few short tasks on each machine");
+    }
+
+    let mut interrupts = Interrupts::listen()?;
+    let mut checking = pin!(checks::make_all(&runner, &cluster.machines, arguments));
+    let findings = tokio::select! {
+        findings = &mut checking => findings,
+        code = interrupts.next() => {
+            // Let the checks delete their jobs and folders, unless the user interrupts again.
+            runner.interrupt();
+            tokio::select! {
+                _ = checking => {}
+                _ = interrupts.next() => {}
+            }
+            return Ok(ExitCode::from(code));
+        }
+    };
+
+    let report = Report::new(cluster.software, runner.client.person(), findings);
+    output::say(arguments.common.output, &serde_json::to_value(&report)?, &report.text())?;
+    let is_any_down = cluster.machines.iter().any(|machine| machine.is_down);
+    Ok(ExitCode::from(report.exit_code(is_any_down)))
+}

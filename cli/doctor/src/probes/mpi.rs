@@ -1,0 +1,32 @@
+//! Loads `libpmix` as a step would, and reads the limit on locked memory.
+
+use lote_steps::mpi::library::{self, PmixLack};
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MpiFacts {
+    /// The path of the library; `None` if there is none. The error is that of a library that does not load.
+    pub pmix: Result<Option<String>, String>,
+    pub has_open_mpi: bool,
+    pub has_infiniband: bool,
+    /// `None` is unlimited.
+    pub locked_bytes_max: Option<u64>,
+}
+
+pub fn look() -> MpiFacts {
+    let pmix = match library::find(|name| std::env::var_os(name).map(PathBuf::from), &[]) {
+        Ok(found) => Ok(Some(found.path.display().to_string())),
+        Err(PmixLack::Missing) => Ok(None),
+        Err(PmixLack::Broken(why)) => Err(why),
+    };
+
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    MpiFacts {
+        pmix,
+        has_open_mpi: std::env::split_paths(&path).any(|folder| folder.join("ompi_info").is_file()),
+        has_infiniband: Path::new("/dev/infiniband").exists(),
+        locked_bytes_max: getrlimit(Resource::Memlock).current,
+    }
+}
