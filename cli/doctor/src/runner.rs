@@ -25,9 +25,11 @@ const TASK: &str = "1";
 const GROUP_WITHIN: Duration = Duration::from_secs(52);
 /// How long a task waits for room on its machine.
 const PLACED_WITHIN: Duration = Duration::from_secs(4);
+/// A machine that has just died must not use up the time of the others.
+const STARTED_WITHIN: Duration = Duration::from_secs(12);
 const DELETED_WITHIN: Duration = Duration::from_secs(5);
 const TIME_LIMIT_S: u64 = 25;
-const DEADLINE_S: u64 = 35;
+const DEADLINE_S: u64 = 45;
 const LOOK_FIRST: Duration = Duration::from_millis(30);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 const OUTPUT_BYTES_MAX: usize = 256 * 1_024;
@@ -192,7 +194,7 @@ impl Runner {
         self.poll(async || Ok(self.has_succeeded(job).await?.then_some(()))).await
     }
 
-    /// Submits the job, and waits until its task has a place. The caller deletes the job, even after an error.
+    /// Submits the job, and waits until its task has started. The caller deletes the job, even after an error.
     pub async fn start(&self, job: &Job) -> Result<(), NoAnswer> {
         self.check_time()?;
         // Always wait for the receipt, or the job could appear after its deletion.
@@ -208,7 +210,15 @@ impl Runner {
             }
             Ok((task.attempts_given > 0).then_some(()))
         })
-        .await
+        .await?;
+
+        let started = self.poll(async || Ok((self.task(job).await?["state"] != "active").then_some(())));
+        timeout(STARTED_WITHIN, started).await.map_err(|_| {
+            let seconds = STARTED_WITHIN.as_secs();
+            NoAnswer::NotRun(format!(
+                "the machine does not answer, or needs more than {seconds} s to start a task"
+            ))
+        })?
     }
 
     /// Waits for the probe's answer with this index.
@@ -268,9 +278,13 @@ impl Runner {
         }
     }
 
+    async fn task(&self, job: &Job) -> anyhow::Result<Value> {
+        self.client.get_patiently(&format!("{}/tasks/{TASK}", job.path())).await
+    }
+
     /// False while the task has not ended.
     async fn has_succeeded(&self, job: &Job) -> Result<bool, NoAnswer> {
-        let task = self.client.get_patiently(&format!("{}/tasks/{TASK}", job.path())).await?;
+        let task = self.task(job).await?;
         let execution = &task["executionInfo"];
         if task["state"] != "completed" {
             return Ok(false);

@@ -37,7 +37,7 @@ pub async fn check(targets: &[Target<'_>]) {
         ask_all::<AddressFacts>(targets, &checks, |target| target.job(&Probe::Addresses)).await
     {
         let address = target.place.host.address.clone();
-        target.record(Check::HostName, judge_name(facts.of_own_name, &address));
+        target.record(Check::HostName, judge_name(facts.of_own_name));
 
         match facts.free_port {
             Ok(port) => {
@@ -130,7 +130,7 @@ fn judge_connections(to: usize, peers: &[Peer], connections: &[Connections]) -> 
 }
 
 /// PyTorch's gloo listens at the first address of the machine's name, and at loopback if there is none.
-fn judge_name(addresses: Result<Vec<IpAddr>, String>, announced: &str) -> Outcome {
+fn judge_name(addresses: Result<Vec<IpAddr>, String>) -> Outcome {
     let cause = match addresses.as_deref() {
         Ok([first, ..]) if !first.is_loopback() => {
             return Outcome::passed("the host name resolves to a network address");
@@ -141,5 +141,8 @@ fn judge_name(addresses: Result<Vec<IpAddr>, String>, announced: &str) -> Outcom
         Ok([]) => "the host name does not resolve".to_owned(),
         Err(why) => format!("the host name does not resolve: {why}"),
     };
-    Outcome::warning(cause, format!("give the name only the address {announced} in the machine's /etc/hosts"))
+    Outcome::warning(
+        cause,
+        "in the machine's /etc/hosts, give its name only the address that the others reach",
+    )
 }

@@ -15,9 +15,16 @@ pub struct MpiFacts {
     pub locked_bytes_max: Option<u64>,
 }
 
+/// The file behind the library's name, which also shows its version.
+fn mapped_library() -> Option<String> {
+    let maps = std::fs::read_to_string("/proc/self/maps").ok()?;
+    let line = maps.lines().find(|line| line.contains("/libpmix.so"))?;
+    Some(line[line.find('/')?..].to_owned())
+}
+
 pub fn look() -> MpiFacts {
     let pmix = match library::find(|name| std::env::var_os(name).map(PathBuf::from), &[]) {
-        Ok(found) => Ok(Some(found.path.display().to_string())),
+        Ok(found) => Ok(Some(mapped_library().unwrap_or_else(|| found.path.display().to_string()))),
         Err(PmixLack::Missing) => Ok(None),
         Err(PmixLack::Broken(why)) => Err(why),
     };

@@ -4,11 +4,12 @@
 //! that the other task is late. A task listens until its job is deleted.
 
 use super::{answer, run_tool};
+use anyhow::Context;
 use futures::future::join_all;
 use lote_steps::hosts::ports;
 use serde::{Deserialize, Serialize};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -51,13 +52,22 @@ pub enum Connection {
 }
 
 pub async fn addresses() -> AddressFacts {
-    let free_port = ports::listen().and_then(|listener| Ok(listener.local_addr()?.port()));
     AddressFacts {
         of_own_name: resolve_own_name().await.map_err(|error| format!("{error:#}")),
         // A range that cannot be read also fails the search for a port.
         ports: ports::range().unwrap_or_default().to_string(),
-        free_port: free_port.map_err(|error| format!("{error:#}")),
+        free_port: free_port().map_err(|error| format!("{error:#}")),
     }
+}
+
+/// Searches from a random port, because steps and MPI take the ports at the ends of the range first.
+fn free_port() -> anyhow::Result<u16> {
+    let range = ports::range()?;
+    let first = rand::random_range(range.unreserved());
+    let mut candidates = range.unreserved().skip_while(|port| *port < first).chain(range.unreserved());
+    candidates
+        .find(|port| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok())
+        .with_context(|| format!("a task can listen at no port of {range}"))
 }
 
 async fn resolve_own_name() -> anyhow::Result<Vec<IpAddr>> {
@@ -90,7 +100,9 @@ async fn greet(listener: TcpListener, greeting: String) -> io::Result<()> {
 
 async fn connect(to: &Endpoint) -> Connection {
     let listen = async {
-        let mut stream = TcpStream::connect((to.address.as_str(), to.port)).await?;
+        let mut addresses = tokio::net::lookup_host((to.address.as_str(), to.port)).await?;
+        let address = addresses.find(SocketAddr::is_ipv4).ok_or(io::ErrorKind::NetworkUnreachable)?;
+        let mut stream = TcpStream::connect(address).await?;
         let mut heard = vec![0; to.greeting.len()];
         stream.read_exact(&mut heard).await?;
         io::Result::Ok(heard)
@@ -102,6 +114,8 @@ async fn connect(to: &Endpoint) -> Connection {
         Ok(Err(error)) if error.kind() == io::ErrorKind::NetworkUnreachable => {
             Connection::WrongAddress(error.kind().to_string())
         }
+        // The resolver's errors have no number.
+        Ok(Err(error)) if error.raw_os_error().is_none() => Connection::WrongAddress(error.to_string()),
         Ok(Err(error)) => Connection::Blocked(error.to_string()),
         Err(_) => Connection::Blocked(format!("no answer in {} s", CONNECT_WITHIN.as_secs())),
     }

@@ -1,0 +1,251 @@
+"""`lote doctor` names the cause of each broken set-up, finds nothing in a sound lab, and disturbs no job."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from dataclasses import dataclass
+
+import pytest
+from doctor_lab import DoctorLab, Report
+from harness.promises import RIGHTS_ARE_KEPT, promise
+from lote_cluster import wait_for
+from rig import figures, names
+from rig.network import Network
+from test_upgrade import unpack_release
+
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="it needs systemd's programs"),
+]
+
+
+@dataclass
+class Fault:
+    check: str
+    damage: str
+    repair: str
+    #: Words of the cause or the remedy.
+    says: str
+    host: str = "n2"
+
+
+def stand_in(check: str, file: str, value: int, says: str, host: str = "n2") -> Fault:
+    return Fault(check, f"echo {value} >/run/{file}", f"rm /run/{file}", says, host)
+
+
+def missing(check: str, path: str, says: str) -> Fault:
+    return Fault(check, f"mv {path} /run/kept", f"mv /run/kept {path}", says)
+
+
+def replaced(check: str, path: str, command: str, says: str) -> Fault:
+    """The file has the output of `command`, which reads the original."""
+    damage = f"cp {path} /run/original; {command} <{path} >/run/new; chmod 755 /run/new; mount --bind /run/new {path}"
+    return Fault(check, damage, f"umount -l {path}; rm /run/new /run/original", says)
+
+
+FIREWALL = "blackhole iif lo ipproto tcp sport 11100-11999"
+SLOW_GETENT = """printf '#!/bin/sh\\n[ -z "$LOTE_HOST" ] || sleep 3; exec /run/original "$@"'"""
+WANTED_UNIT = "/etc/systemd/system/multi-user.target.wants/lote-worker.service"
+FAULTS = {
+    "cuda_lacks_its_module": stand_in("gpu.use", "cuda-init", 999, "cuInit returned 999 (CUDA_ERROR_UNKNOWN)"),
+    "gpus_in_another_order": stand_in("gpu.use", "cuda-swapped", 1, "which it has not reserved"),
+    "no_cuda_library": missing("gpu.use", "$LIB/libcuda.so.1", "libcuda.so.1: cannot open"),
+    "hip_cannot_allocate": stand_in("gpu.use", "hip-malloc", 999, "hipMalloc returned 999", "n3"),
+    "amd_gpu_closed": Fault("gpu.use", "chmod 600 /dev/kfd", "chmod 666 /dev/kfd", "kfd: Permission denied", "n3"),
+    "firewall": Fault(
+        "network.connections", f"ip rule add {FIREWALL}", f"ip rule del {FIREWALL}", "open the TCP ports 11100-11999"
+    ),
+    "name_is_loopback": replaced("network.name", "/etc/hosts", "sed 's/.* n2/127.0.1.1 n2/'", "to 127.0.1.1"),
+    "no_pmix": missing("mpi.pmix", "$LIB/libpmix.so.2", "there is no libpmix, but"),
+    "damaged_pmix": replaced("mpi.pmix", "$LIB/libpmix.so.2", "echo", "file too short"),
+    "little_locked_memory": Fault("mpi.memlock", "mkdir /dev/infiniband", "rmdir /dev/infiniband", "only 64 KiB"),
+    "home_not_mounted": Fault("folder.shared", "mount -t tmpfs none $LAB/home", "umount -l $LAB/home", "mount the"),
+    "unequal_ids": replaced("people.ids", "/etc/passwd", "sed 's/^ben:x:/&1/'", "ben has the id 1"),
+    "unknown_user": replaced("people.ids", "/etc/passwd", "sed /^anna:/d", "your user id has no name"),
+    "slow_directory": replaced("people.directory", "/usr/bin/getent", SLOW_GETENT, "sssd"),
+    "unit_not_enabled": missing("services.units", WANTED_UNIT, "lote-worker.service will not start after a reboot"),
+    "logind_removes_memory": replaced("services.logind", "/etc/systemd/logind.conf", "sed s/no/yes/", "RemoveIPC=no"),
+    "no_nosuid": Fault(
+        "services.nosuid", "mount -o remount,bind,suid $DATA", "mount -o remount,bind,nosuid $DATA", "not mounted"
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def shared_lab():
+    folder = names.temporary_folder() / names.new_prefix()
+    folder.mkdir()
+    try:
+        with Network() as network:
+            yield DoctorLab(network, folder)
+    finally:
+        names.remove_folder(folder)
+
+
+@pytest.fixture
+def lab(shared_lab):
+    yield shared_lab
+    assert shared_lab.leftovers() == []
+
+
+def only_failure(report: Report, host: str, check: str) -> str:
+    failed = report.having("failed")
+    assert (report.code, list(failed)) == (1, [(host, check)]), report.checks
+    return failed[host, check]
+
+
+def assert_sound(lab: DoctorLab, report: Report) -> None:
+    without_infiniband = {(host, "mpi.memlock") for host in lab.HOSTS}
+    without_gpus = {(host, "gpu.use") for host in lab.HOSTS if host not in ("n2", "n3")}
+    assert (report.code, report.having("failed")) == (0, {})
+    assert set(report.having("notMade")) == without_infiniband | without_gpus, report.having("notMade")
+
+
+def test_a_sound_lab_passes_for_a_person_and_for_the_operator(lab):
+    report = lab.doctor()
+    assert_sound(lab, report)
+    for who in ("you", "the default user"):
+        assert f"as {who}: CUDA allocated memory on 2 GPUs; UUIDs as" in report.having("passed")["n2", "gpu.use"]
+
+    said = lab.operate("lote doctor")
+    assert "n1,n2,n3: a new file, a rename and a deletion came back" in said
+    settings = (lab.folder / "coordinator/lote.env").read_text().splitlines()
+    keys = [line.partition("KEY=")[2].strip("'\"") for line in settings if "KEY=" in line]
+    with promise(RIGHTS_ARE_KEPT):
+        assert keys
+        assert not any(key in said for key in keys)
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_broken_machine_is_named_with_its_cause(lab, name):
+    fault = FAULTS[name]
+    with lab.broken(fault.host, fault.damage, fault.repair):
+        report = lab.doctor(f"--only {fault.check.split('.')[0]}")
+    assert fault.says in only_failure(report, fault.host, fault.check)
+
+
+def test_a_driver_that_does_not_match_its_library(lab):
+    def is_reported() -> bool:
+        return "mismatch" in lab.operate("lote status || true")
+
+    with lab.broken("n2", "echo 18 >/run/init", "rm /run/init"):
+        wait_for("the worker's report", is_reported, 90, 0.5)
+        report = lab.doctor("--only gpu --host n2")
+    wait_for("the repaired driver", lambda: not is_reported(), 90, 0.5)
+    assert "mismatch" in only_failure(report, "n2", "worker")
+
+
+def test_gpus_that_every_task_sees_and_gpus_that_a_stranger_fills(lab):
+    with lab.broken("n2", "echo 1 >/run/cuda-all", "rm /run/cuda-all"):
+        failed = lab.doctor("--only gpu --host n2").having("failed")
+    assert "reserved 1 GPU, and CUDA sees 2" in failed["n2", "gpu.use"]
+    assert "without --gpus sees GPUs" in failed["n2", "gpu.hidden"]
+
+    with lab.broken("n2", "echo 2 >/run/cuda-context", "rm /run/cuda-context"):
+        report = lab.doctor("--only gpu --host n2")
+    assert report.code == 0
+    assert "another process" in report.having("notMade")["n2", "gpu.use"]
+
+
+def test_the_callers_id_belongs_to_another_user(lab):
+    fault = replaced("tasks", "/etc/passwd", "sed s/^cleo:/dora:/", "who is `dora`")
+    with lab.broken("n2", fault.damage, fault.repair):
+        report = lab.doctor("--only people", user="cleo")
+    assert fault.says in only_failure(report, "n2", "tasks")
+
+
+def test_a_wrong_clock(lab):
+    report = lab.doctor("--only services --host n2", variables="LOTE_TEST_WALL_CLOCK_OFFSET_MS=-60000")
+    assert "s ahead of yours" in only_failure(report, "n2", "services.clock")
+
+
+def test_a_mail_goes_out_as_its_sender(lab):
+    assert lab.doctor("--only services --host n2 --mail anna@lab.example").code == 0
+    (mail,) = wait_for("the mail", lambda: list(lab.project.parent.glob("*.mail")))
+    assert mail.read_text().startswith("anna\n-i -- anna@lab.example\n")
+    assert "lote doctor" in mail.read_text()
+
+
+def test_wrong_options_are_refused(lab):
+    for options, says in [("--host n9", "`n9`"), ("--pool p9", "`p9`"), ("--mail 'a b'", "no mail address")]:
+        code, said, complaint = lab.type("anna", f"lote doctor {options}")
+        assert (code != 0, said) == (True, "")
+        assert says in complaint
+
+
+def test_full_and_drained_machines_and_busy_gpus_are_left_alone(lab, gate):
+    for job, options in [("full", "--host n1 --exclusive"), ("gpu", "--host n2 --gpus 1")]:
+        assert lab.type("ben", f"lote submit --id {job} --preemptible --priority=-999 {options} {gate.wait}")[0] == 0
+    wait_for("ben's tasks", lambda: len(gate.waiting()) == 2)
+    processes = gate.waiting()
+    lab.operate("lote host drain n3 --wait")
+
+    try:
+        # No task is preempted in its first 30 s.
+        protected_until = time.monotonic() + 30
+        while time.monotonic() < protected_until:
+            assert lab.doctor("--host n1,n3").code == 3
+        report = lab.doctor()
+        assert gate.waiting() == processes
+    finally:
+        gate.open()
+        lab.operate("lote host resume n3; lote job wait full; lote job wait gpu")
+
+    not_made = report.having("notMade")
+    assert report.code == 0
+    assert "no room" in not_made["n1", "tasks"]
+    assert "drained" in not_made["n3", "tasks"]
+    assert "1 of 2 GPUs are busy" in not_made["n2", "gpu.use"]
+    assert "on 1 GPU" in report.having("passed")["n2", "gpu.use"]
+
+
+def test_an_interrupted_run_cleans_up(lab):
+    hangs = replaced(
+        "folder.snapshot", "/usr/bin/mv", "printf '#!/bin/sh\\ntouch %s; tail -f /dev/null' $LAB/home/hangs", ""
+    )
+    interrupt = "lote doctor --only folder & until [ -e ../hangs ]; do lote job list >/dev/null; done; kill $!; wait $!"
+    with lab.broken("n2", hangs.damage, hangs.repair):
+        assert lab.type("anna", interrupt) == (143, "", "")
+
+
+def test_a_second_card_a_released_worker_and_a_dead_machine(network, folder):
+    released = unpack_release("7732dae", folder)
+
+    class MixedLab(DoctorLab):
+        HOSTS = ("n1", "campus", "old", "dead")
+
+        def worker_line(self, name: str, line: str) -> str:
+            if name == "campus":
+                network.hosts[name].ip("address", "add", "192.0.2.7/32", "dev", "lo")
+                return f"{line} --advertise 192.0.2.7"
+            return line.replace("lote", str(released), 1) if name == "old" else line
+
+    lab = MixedLab(network, folder)
+    network.unplug(network.hosts["dead"])
+    report = Report(*lab.type("anna", "lote doctor --output json 2>/dev/null"))
+
+    said = only_failure(report, "campus", "network.connections")
+    assert "n1 cannot connect to 192.0.2.7" in said
+    assert "--advertise" in said
+    assert "upgrade" in report.having("notMade")["old", "tasks"]
+    assert "does not answer" in report.having("notMade")["dead", "tasks"]
+    assert ("n1", "folder.snapshot") in report.having("passed")
+
+
+@pytest.mark.timeout(1500)
+def test_six_sound_machines_pass_within_a_minute(network, folder):
+    class LargeLab(DoctorLab):
+        HOSTS = ("n1", "n2", "n3", "n4", "n5", "n6")
+
+    lab = LargeLab(network, folder)
+    seconds = []
+    for _ in range(20):
+        begun = time.monotonic()
+        assert_sound(lab, lab.doctor())
+        seconds.append(time.monotonic() - begun)
+
+    figures.tell(f"lote doctor on six machines, 20 runs: {min(seconds):.1f} to {max(seconds):.1f} s")
+    assert max(seconds) < 60
+    assert lab.leftovers() == []
