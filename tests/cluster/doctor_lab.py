@@ -72,7 +72,7 @@ class DoctorLab(Lab):
         (folder / "mail/sendmail").chmod(0o755)
 
         super().__init__(network, folder)
-        self.operate(f"install -d -o anna {self.project}")
+        self.operate(f"install -d -o anna {self.project}; touch {folder}/bin/ompi_info")
         for name in self.HOSTS:
             self.on(name, BOOTED)
 

@@ -58,7 +58,7 @@ FAULTS = {
         "network.connections", f"ip rule add {FIREWALL}", f"ip rule del {FIREWALL}", "open the TCP ports 11100-11999"
     ),
     "name_is_loopback": replaced("network.name", "/etc/hosts", "sed 's/.* n2/127.0.1.1 n2/'", "to 127.0.1.1"),
-    "no_pmix": missing("mpi.pmix", "$LIB/libpmix.so.2", "there is no libpmix, but"),
+    "no_pmix": missing("mpi.pmix", "$LIB/libpmix.so.2", "Open MPI is on your PATH, but"),
     "damaged_pmix": replaced("mpi.pmix", "$LIB/libpmix.so.2", "echo", "file too short"),
     "little_locked_memory": Fault("mpi.memlock", "mkdir /dev/infiniband", "rmdir /dev/infiniband", "only 64 KiB"),
     "home_not_mounted": Fault("folder.shared", "mount -t tmpfs none $LAB/home", "umount -l $LAB/home", "mount the"),
@@ -91,15 +91,16 @@ def lab(shared_lab):
 
 
 def only_failure(report: Report, host: str, check: str) -> str:
-    failed = report.having("failed")
-    assert (report.code, list(failed)) == (1, [(host, check)]), report.checks
+    failed = report.having("failed") | report.having("warning")
+    code = 0 if check in ("network.name", "folder.shared") else 1
+    assert (report.code, list(failed)) == (code, [(host, check)]), report.checks
     return failed[host, check]
 
 
 def assert_sound(lab: DoctorLab, report: Report) -> None:
     without_infiniband = {(host, "mpi.memlock") for host in lab.HOSTS}
     without_gpus = {(host, "gpu.use") for host in lab.HOSTS if host not in ("n2", "n3")}
-    assert (report.code, report.having("failed")) == (0, {})
+    assert (report.code, report.having("failed"), report.having("warning")) == (0, {}, {})
     assert set(report.having("notMade")) == without_infiniband | without_gpus, report.having("notMade")
 
 
@@ -143,10 +144,11 @@ def test_gpus_that_every_task_sees_and_gpus_that_a_stranger_fills(lab):
     assert "reserved 1 GPU, and CUDA sees 2" in failed["n2", "gpu.use"]
     assert "without --gpus sees GPUs" in failed["n2", "gpu.hidden"]
 
-    with lab.broken("n2", "echo 2 >/run/cuda-context", "rm /run/cuda-context"):
-        report = lab.doctor("--only gpu --host n2")
-    assert report.code == 0
-    assert "another process" in report.having("notMade")["n2", "gpu.use"]
+    for file in ("cuda-context", "process-1"):
+        with lab.broken("n2", f"echo 2 >/run/{file}", f"rm /run/{file}"):
+            report = lab.doctor("--only gpu --host n2")
+        assert report.code == 0
+        assert "another process" in report.having("notMade")["n2", "gpu.use"]
 
 
 def test_the_callers_id_belongs_to_another_user(lab):

@@ -37,11 +37,11 @@ fn judge_pmix(facts: &MpiFacts, with_pmix: Option<&str>) -> Outcome {
             format!("libpmix does not load: {why}"),
             format!("set {} to a library that loads on all machines", library::VARIABLE),
         ),
-        (Ok(None), Some(other)) => {
-            Outcome::failed(format!("there is no libpmix, but {other} has one"), INSTALL)
-        }
-        (Ok(None), None) if facts.has_open_mpi => {
+        (Ok(None), _) if facts.has_open_mpi => {
             Outcome::failed("Open MPI is on your PATH, but there is no libpmix", INSTALL)
+        }
+        (Ok(None), Some(other)) => {
+            Outcome::warning(format!("there is no libpmix, but {other} has one"), INSTALL)
         }
         (Ok(None), None) => {
             Outcome::not_made("there is no libpmix, and no Open MPI on your PATH that would need it")

@@ -4,7 +4,7 @@ use super::Target;
 use crate::probes::Probe;
 use crate::probes::services::{COORDINATOR_UNIT, ServiceFacts, Unit};
 use crate::report::{Check, Outcome};
-use lote_shared::model::CLOCK_OFF_MS;
+use lote_shared::model::member::CLOCK_OFF_MS;
 use lote_shared::spec::process::{Process, Start};
 use lote_shared::spec::slurm::mail::Mail;
 use lote_shared::spec::slurm::{Order, RareOptions};

@@ -23,16 +23,16 @@ fn mapped_library() -> Option<String> {
 }
 
 pub fn look() -> MpiFacts {
-    let pmix = match library::find(|name| std::env::var_os(name).map(PathBuf::from), &[]) {
+    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+    let pmix = match library::find(variable, &[]) {
         Ok(found) => Ok(Some(mapped_library().unwrap_or_else(|| found.path.display().to_string()))),
         Err(PmixLack::Missing) => Ok(None),
         Err(PmixLack::Broken(why)) => Err(why),
     };
 
-    let path = std::env::var_os("PATH").unwrap_or_default();
     MpiFacts {
         pmix,
-        has_open_mpi: std::env::split_paths(&path).any(|folder| folder.join("ompi_info").is_file()),
+        has_open_mpi: library::has_open_mpi(variable, &[]),
         has_infiniband: Path::new("/dev/infiniband").exists(),
         locked_bytes_max: getrlimit(Resource::Memlock).current,
     }
