@@ -74,10 +74,10 @@ class RealLab(guest.Guest):
         self.root(NODE2, f"on_node2 {join_line(said)}")
 
     def set_up_personal_queue(self) -> None:
-        install = "ben 'lote service install -- --cores 1'"
-        refusal = self.root("useradd --create-home --home-dir /srv/ben ben", f"! {install}")
+        plain, with_options = lines_of("docs/workstation.md", "lote service install")
+        refusal = self.root("useradd --create-home --home-dir /srv/ben ben", f"! ben '{plain}'")
         assert "loginctl enable-linger ben" in refusal
-        self.root("loginctl enable-linger ben", install)
+        self.root("loginctl enable-linger ben", f"ben '{with_options}'")
 
     def submit_jobs(self) -> None:
         files = {"work": WORK} | {name: f"#!/bin/sh\n{script}" for name, script in JOBS.items()}
@@ -114,6 +114,8 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     assert "nosuid" in lab.root("findmnt /var/lib/lote/worker")
     (check,) = lines_of("docs/nfs.md", "stat -f")
     assert lab.root(f"anna '{check}'").endswith("nfs")
+
+    print(lab.root("lote doctor", "anna 'lote doctor'"))
 
     lab.set_up_personal_queue()
     lab.submit_jobs()

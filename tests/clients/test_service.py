@@ -13,12 +13,13 @@ from pathlib import Path
 import pytest
 from harness.unix_users import new_user_id
 from lote_cluster import binary, wait_for
-from manual import lab_set_up
+from manual import lab_set_up, lines_of
 
 pytestmark = [pytest.mark.once, pytest.mark.skipif(os.geteuid() != 0, reason="makes machines out of namespaces")]
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/download"
 INSTALL = "lote service install"
+TRUST_NODE2, INVITE_TRUSTED = lines_of("docs/sharing.md", "invite --trust")
 BACKUP = "systemctl start lote-backup.service"
 #: Lists everything that an installation may write.
 FILES = "find /run/etc /usr/local /var -printf '%p %u %m %s %T@\n'"
@@ -101,7 +102,8 @@ def machines():
 
 
 def join_line(output: str) -> str:
-    (line,) = re.findall(r"lote service install --join \S+", output)
+    (shown,) = lines_of("docs/sharing.md", "install --join")
+    (line,) = re.findall(shown.replace("…", r"\S+"), output)
     return line
 
 
@@ -140,8 +142,8 @@ def test_a_line_grants_trust_once(machines):
     first, second = machines
     first.root(INSTALL)
     assert "exactly one worker" in first.root("lote token create --trust --uses 2", 1)
-    assert "lote1." not in first.anna("lote service invite --trust", 1)
-    line = join_line(first.root("lote service invite --trust"))
+    assert "lote1." not in first.anna(INVITE_TRUSTED, 1)
+    line = join_line(first.root(INVITE_TRUSTED))
     assert re.search("trusted worker +valid +1 ", first.root("lote token list"))
 
     second.root(line)
@@ -164,7 +166,7 @@ def test_a_busy_cluster_that_was_started_by_hand_is_taken_over(machines):
     second.start_by_hand(worker.replace("people", "own"))
     first.root(f"{trust}\n{pool.replace('main', 'ours')}")
     first.start_long_job()
-    first.root("lote host trust node2; lote host distrust node1")
+    first.root(f"lote host distrust node1; {TRUST_NODE2}")
     addresses = [member["endpoints"] for member in first.members()]
 
     for machine in machines:
@@ -228,7 +230,7 @@ def test_backups_rotate_only_after_a_complete_one(machines):
     first.root("lote restore /var/backups/lote/lote-000003-* --data-dir /var/lib/lote/coordinator")
     first.root(INSTALL)
     first.root("lote storage cp lote:files/data /run/back; cmp /run/data /run/back")
-    line = join_line(first.root("lote service invite --trust"))
+    line = join_line(first.root(INVITE_TRUSTED))
     first.root("lote host remove --force " + next(m["peer"] for m in first.members() if m["role"] == "worker"))
     first.root(line)
     assert first.anna("lote run echo restored").endswith("restored")
