@@ -145,7 +145,8 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
 
-    lab.reboot("lote host reboot node1")
+    reboot, *_ = lines_of("docs/cluster.md", "lote host reboot")
+    lab.reboot(reboot.replace("node2", "node1").replace(" --wait", ""))
     lab.root("until_there sh -c 'lote host show node1 | grep rebooted'")
     assert lab.root("anna 'sbatch --wait -w node1 -o who --wrap whoami; cat who'").endswith("anna")
     lab.root("systemctl is-active lote-backup.timer", "systemctl start lote-backup")
