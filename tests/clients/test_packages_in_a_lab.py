@@ -117,7 +117,6 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
 
     print(lab.root("lote doctor", "anna 'lote doctor'"))
 
-    lab.set_up_personal_queue()
     lab.submit_jobs()
     lab.wait_for_run(1)
     lab.root("systemctl restart lote-worker", "until_there anna 'lote status --check'")
@@ -126,8 +125,6 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     lab.reboot()
     lab.wait_for_run(2)
     assert lab.root("anna 'cat saved'") == "saved", "a task keeps its grace time and its home"
-    assert lab.root("until_there ben 'lote status'", "ben 'lote run id -un'").endswith("ben")
-    lab.root("ben 'lote service uninstall; lote status; lote down --force'")
 
     workers = "lote-worker lote-second"
     scopes = "'lote-tasks-*.scope'"
@@ -145,8 +142,12 @@ def test_jobs_end_truthfully_when_systemd_stops_their_machine(lab):
     assert lab.root("anna 'cat saved'").split() == ["saved"] * 3
     assert lab.root("cat /srv/project/checkpoint").split() == ["run"] * 4
 
+    # A second cluster slows the emulated machine down, so the queue comes last and stops early.
+    lab.set_up_personal_queue()
     reboot, *_ = lines_of("docs/cluster.md", "lote host reboot")
     lab.reboot(reboot.replace("node2", "node1").replace(" --wait", ""))
+    assert lab.root("until_there ben 'lote status'", "ben 'lote run id -un'").endswith("ben")
+    lab.root("ben 'lote service uninstall; lote status; lote down --force'")
     lab.root("until_there sh -c 'lote host show node1 | grep rebooted'")
     assert lab.root("anna 'sbatch --wait -w node1 -o who --wrap whoami; cat who'").endswith("anna")
     lab.root("systemctl is-active lote-backup.timer", "systemctl start lote-backup")
