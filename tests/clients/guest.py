@@ -9,7 +9,10 @@ import shutil
 import subprocess
 from pathlib import Path
 
-PACKAGES = "passwd,systemd-sysv,udev,dbus,kmod,mount,procps,nfs-kernel-server,linux-image-cloud-amd64,tiny-initramfs"
+PACKAGES = (
+    "passwd,systemd-sysv,libpam-systemd,udev,dbus,kmod,mount,procps,nfs-kernel-server,"
+    "linux-image-cloud-amd64,tiny-initramfs"
+)
 #: Runs the scripts that arrive on the second serial port. Each script and each answer is one line.
 AGENT = """exec < /dev/ttyS1 > /dev/ttyS1
 stty raw -echo
@@ -60,8 +63,9 @@ class Guest:
         self.qemu = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def wait_for_boot(self) -> None:
-        while not self._line().endswith(b"booted\n"):
-            pass
+        while not (line := self._line()).endswith(b"booted\n"):
+            code, _, output = line.partition(b" ")
+            assert code != b"1", base64.b64decode(output).decode(errors="replace")
 
     def run(self, script: str) -> str:
         """Runs a script as root, and returns its output."""
@@ -71,8 +75,8 @@ class Guest:
         assert code == b"0", f"{script}\n{said}"
         return said
 
-    def reboot(self) -> None:
-        self._send("systemctl reboot")
+    def reboot(self, script: str = "systemctl reboot || true") -> None:
+        self._send(script)
         self.wait_for_boot()
 
     def close(self) -> None:

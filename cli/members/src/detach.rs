@@ -37,6 +37,11 @@ pub fn default_folder() -> anyhow::Result<PathBuf> {
     Ok(folder)
 }
 
+/// Whether the folder has no cluster yet, and so becomes a personal queue.
+pub fn is_new(data_dir: &Path) -> bool {
+    !data_dir.join(ACCOUNT_FILE).exists() && !data_dir::is_member(data_dir)
+}
+
 pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     let settings = arguments.clone().resolve()?;
     let data_dir = &std::path::absolute(&settings.data_dir)?;
@@ -53,7 +58,7 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     }
 
     let folder = Folder::open(data_dir)?;
-    let is_new = !data_dir.join(ACCOUNT_FILE).exists() && !data_dir::is_member(data_dir);
+    let is_new = is_new(data_dir);
     if is_new {
         fs::set_permissions(data_dir, Permissions::from_mode(0o700))
             .with_context(|| format!("making {} private", data_dir.display()))?;
@@ -118,8 +123,8 @@ fn start_background(log: File) -> anyhow::Result<bool> {
     Ok(is_ready)
 }
 
-fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
-    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+/// Prints the variable to set, if commands would not find this cluster.
+pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
     if data_dir::usual().canonicalize().ok() != Some(data_dir.canonicalize()?) {
         let folder = data_dir.to_string_lossy();
         println!(
@@ -127,6 +132,12 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
             shell_words::quote(&folder)
         );
     }
+    Ok(())
+}
+
+fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
+    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+    print_how_to_select(data_dir)?;
 
     println!(
         "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive give it more"

@@ -24,8 +24,8 @@ use lote_commands::operate::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, down, init, member_settings, recover, settings, sim, temporary, up,
-    worker,
+    backup, coordinator, demo, disk, down, init, member_settings, recover, service, settings, sim, temporary,
+    up, worker,
 };
 use lote_shared::manual::Manual;
 use lote_shared::{open_files, software};
@@ -57,6 +57,9 @@ enum Command {
     Down(down::Arguments),
     /// Run a whole workflow on a temporary cluster and check the result.
     Demo(demo::Arguments),
+    /// Set this machine up as part of a lab under systemd, or start your personal queue at boot.
+    #[command(subcommand)]
+    Service(service::Service),
     /// Create the data folder of a cluster's first coordinator, or convert that of a `lote up`.
     Init(init::Arguments),
     /// Run a coordinator of a cluster until SIGTERM or Ctrl-C.
@@ -123,6 +126,8 @@ enum Command {
     Whoami(login::Whoami),
     /// Show the state of a running cluster.
     Status(status::Arguments),
+    /// Check each machine with real tasks: GPUs, network, MPI, folders, users, limits and services.
+    Doctor(lote_doctor::Arguments),
     /// Copy files to and from the cluster's storage; list, share, verify and repair them.
     #[command(subcommand)]
     Storage(storage::Storage),
@@ -163,6 +168,9 @@ enum Command {
     /// Print the completions of a word; the scripts of `completion` call this.
     #[command(hide = true)]
     Names(names::Arguments),
+    /// One check of `lote doctor`; runs as a task.
+    #[command(hide = true, name = lote_doctor::probes::COMMAND)]
+    DoctorProbe { request: String },
     /// Write the pages for `man` into a folder; for packages.
     #[command(hide = true)]
     Manual { folder: PathBuf },
@@ -242,6 +250,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Up(up) => up::main(up),
         Command::Down(down) => down::main(down),
         Command::Demo(demo) => demo::main(demo),
+        Command::Service(service) => service::main(service),
         Command::Init(init) => init::main(init),
         Command::Coordinator(coordinator) => coordinator::main(coordinator),
         Command::Worker(worker) => worker::main(worker),
@@ -268,6 +277,8 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Logout(logout) => login::logout(&logout),
         Command::Whoami(whoami) => login::whoami(&whoami),
         Command::Status(status) => status::main(status),
+        Command::Doctor(doctor) => lote_doctor::main(&doctor),
+        Command::DoctorProbe { request } => lote_doctor::probes::main(&request),
         Command::Storage(storage) => storage::main(storage),
         Command::Disk(disk) => disk::main(disk),
         Command::Upgrade(upgrade) => upgrade::main(upgrade),
