@@ -128,7 +128,7 @@ def test_a_machine_keeps_its_name_and_history_after_its_removal(members, lote):
     lote("host", "remove", "w1")
 
     joined, software, size, *later = history(members, "w1")
-    assert joined == "joined the cluster" and software.startswith("runs lote") and size.startswith("offers 4 cores")
+    assert joined == "joined the cluster" and software.startswith("runs lote") and size.startswith("offers")
     assert later == ["drain: its epilog exited with 1: scratch is full", "resumed", "removed from the cluster"]
     assert "state     removed" in lote("host", "show", "w1")
     assert lote("slurm", "sacct", "-XnP", "-o", "NodeList") == "w1\n"

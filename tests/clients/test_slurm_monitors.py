@@ -15,9 +15,9 @@ pytestmark = pytest.mark.once
 
 @pytest.fixture
 def slurm(members):
-    """One machine with four cores and three GPUs."""
+    """One machine with three GPUs."""
     members.found()
-    size = ["--gpus", "3", "--memory", "1000000", "--label", "gpu=a100", "--label", "fast"]
+    size = ["--gpus", "3", "--memory", "1100", "--label", "gpu=a100", "--label", "fast"]
     members.worker("w1", "--join", members.token(), *size, "--reboot-command", "echo stand-in")
     members.operate("pool", "create", "main", "--machines")
     slurm = Slurm(SimpleNamespace(data_dir=members.data("c1")), members.home, "main")
@@ -35,22 +35,23 @@ def fields(slurm, *words: str) -> dict[str, str]:
 
 def test_nodes_show_their_gpus_and_load(slurm, gate):
     assert fields(slurm, "node")["AllocTRES"] == ""
-    slurm.submit("--cluster=lote", "--constraint=[fast]", "--gres=gpu:a100:2", "--mem=900G", "--wrap", gate.wait)
+    slurm.submit("--cluster=lote", "--constraint=[fast]", "--gres=gpu:a100:2", "--mem=1G", "--wrap", gate.wait)
     wait_for("the job", gate.waiting)
     wait_for("the load", lambda: fields(slurm, "node")["CPULoad"] != "N/A")
 
     text = fields(slurm, "node", "w1")
-    assert text["CfgTRES"] == "cpu=4,mem=1000000M,billing=4,gres/gpu=3,gres/gpu:a100=3"
-    assert text["AllocTRES"] == "cpu=1,mem=900G,gres/gpu=2,gres/gpu:a100=2"
-    assert text["GresUsed"] == "gpu:a100:2" and 0 <= float(text["CPULoad"]) <= 4
-    assert int(slurm.run("sinfo", "-ho", "%e")) == int(text["FreeMem"]) != 1000000 - 900 * 1024
+    cores = int(text["CPUTot"])
+    assert text["CfgTRES"] == f"cpu={cores},mem=1100M,billing={cores},gres/gpu=3,gres/gpu:a100=3"
+    assert text["AllocTRES"] == "cpu=1,mem=1G,gres/gpu=2,gres/gpu:a100=2"
+    assert text["GresUsed"] == "gpu:a100:2" and 0 <= float(text["CPULoad"]) <= cores
+    assert int(slurm.run("sinfo", "-ho", "%e")) == int(text["FreeMem"]) != 1100 - 1024
     assert slurm.run("squeue", "-ho", "%b") == "gres/gpu:a100:2\n"
 
     (node,) = listed(slurm, "nodes", "scontrol", "show", "nodes")
     assert (node["name"], node["state"], node["tres_used"]) == ("w1", ["MIXED"], text["AllocTRES"])
     (entry,) = listed(slurm, "sinfo", "sinfo")
     assert entry["gres"] == {"total": "gpu:a100:3", "used": "gpu:a100:2"}
-    assert (entry["cpus"]["allocated"], entry["cpus"]["idle"], entry["nodes"]["nodes"]) == (1, 3, ["w1"])
+    assert (entry["cpus"]["allocated"], entry["cpus"]["idle"], entry["nodes"]["nodes"]) == (1, cores - 1, ["w1"])
     assert listed(slurm, "partitions", "scontrol", "show", "partition") == [entry["partition"]]
     assert listed(slurm, "sinfo", "sinfo", "-t", "idle") == []
     assert "--json works only with" in slurm.call("scontrol", "--json", "show", "config").stderr

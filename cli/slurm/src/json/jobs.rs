@@ -127,6 +127,7 @@ fn allocation(row: &Row) -> Value {
             "name": name,
             "cpus": { "count": part.cores, "used": part.cores },
             "memory": { "used": 0, "allocated": part.memory_mib },
+            "sockets": [],
         }));
         if part.gpus > 0 {
             gpus.push(gres(row.job.gpu_type.as_deref(), part.gpus));
@@ -138,7 +139,12 @@ fn allocation(row: &Row) -> Value {
         "batch_host": row.task.host.as_deref().unwrap_or_default(),
         "gres_detail": gpus,
         "tres_alloc_str": if nodes.is_empty() { String::new() } else { field(row, "tres") },
-        "job_resources": { "nodes": { "count": nodes.len(), "list": row.host_list(), "allocation": nodes } },
+        "job_resources": {
+            "select_type": ["CPU", "MEMORY"],
+            "cpus": if nodes.is_empty() { 0 } else { row.cpus() },
+            "threads_per_core": optional(None::<u32>),
+            "nodes": { "count": nodes.len(), "list": row.host_list(), "allocation": nodes },
+        },
     })
 }
 

@@ -34,6 +34,7 @@ pub fn document(name: &str, items: impl IntoIterator<Item = Value>) -> String {
             "slurm": { "version": version, "release": VERSION, "cluster": "lote" },
         },
         "last_update": time(Some(lote_shared::clock::wall().0)),
+        "last_backfill": time(None),
         "errors": [],
         "warnings": [],
     });
