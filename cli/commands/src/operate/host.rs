@@ -68,7 +68,8 @@ fn facts(details: &HostDetails) -> String {
         ("software", Some(details.software.clone())),
         ("peer", details.peer.clone()),
     ];
-    let lines = facts.into_iter().filter_map(|(name, value)| {
+    let faults = summary.faults.iter().map(|fault| ("fault", Some(fault.message.clone())));
+    let lines = facts.into_iter().chain(faults).filter_map(|(name, value)| {
         let value = value.filter(|value| !value.is_empty())?;
         Some(format!("{name:<9} {}", one_line(&value)))
     });

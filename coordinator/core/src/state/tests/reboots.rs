@@ -70,7 +70,7 @@ fn resuming_removing_or_restoring_ends_the_request() {
     for action in [
         Action::HostMaintain { peer: peer.clone(), begins: false },
         Action::HostDrain { peer, forced: false },
-        Action::CoordinatorFounded { admission: coordinator("restored"), member: 9 },
+        Action::CoordinatorFounded { admission: Box::new(coordinator("restored")), member: 9 },
     ] {
         let mut w = world();
         request(&mut w).unwrap();
