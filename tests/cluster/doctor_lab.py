@@ -28,6 +28,7 @@ printf '[Login]\\nRemoveIPC=no\\n' >/etc/systemd/logind.conf
 printf '[Install]\\nWantedBy=multi-user.target\\n' >/etc/systemd/system/lote-worker.service
 mkdir /etc/systemd/system/multi-user.target.wants
 ln -s ../lote-worker.service /etc/systemd/system/multi-user.target.wants
+if [ -e /usr/sbin/sendmail ]; then mount --bind /dev/null /usr/sbin/sendmail; fi
 ulimit -l 64; unset LOTE_GPUS
 """
 EQUIPMENT = {

@@ -10,6 +10,7 @@ import pytest
 from doctor_lab import DoctorLab, Report
 from harness.promises import RIGHTS_ARE_KEPT, promise
 from lote_cluster import wait_for
+from manual import lines_of
 from rig import figures, names
 from rig.network import Network
 from test_upgrade import unpack_release
@@ -110,7 +111,7 @@ def test_a_sound_lab_passes_for_a_person_and_for_the_operator(lab):
     for who in ("you", "the default user"):
         assert f"as {who}: CUDA allocated memory on 2 GPUs; UUIDs as" in report.having("passed")["n2", "gpu.use"]
 
-    said = lab.operate("lote doctor")
+    said = lab.operate(lines_of("docs/doctor.md", "lote doctor")[0])
     assert "n1,n2,n3: a new file, a rename and a deletion came back" in said
     settings = (lab.folder / "coordinator/lote.env").read_text().splitlines()
     keys = [line.partition("KEY=")[2].strip("'\"") for line in settings if "KEY=" in line]
@@ -163,11 +164,20 @@ def test_a_wrong_clock(lab):
     assert "s ahead of yours" in only_failure(report, "n2", "services.clock")
 
 
-def test_a_mail_goes_out_as_its_sender(lab):
-    assert lab.doctor("--only services --host n2 --mail anna@lab.example").code == 0
+def test_the_commands_of_the_manual_with_a_mail(lab):
+    _, of_two_machines, with_mail = lines_of("docs/doctor.md", "lote doctor")
+    assert lab.type("anna", of_two_machines.replace("gpu1,gpu2", "n2,n3"))[0] == 0
+    assert "n1,n3: the worker has found no `sendmail`" in lab.type("anna", with_mail)[1]
+
     (mail,) = wait_for("the mail", lambda: list(lab.project.parent.glob("*.mail")))
-    assert mail.read_text().startswith("anna\n-i -- anna@lab.example\n")
+    assert mail.read_text().startswith("anna\n-i -- anna@example.org\n")
     assert "lote doctor" in mail.read_text()
+
+
+def test_a_new_cluster_of_an_ordinary_user(lab):
+    code, said, complaint = lab.type("ben", "cd ..; lote up -- lote doctor --only limits")
+    assert code == 0, said + complaint
+    assert "the meter ended a task over its memory; the kernel cannot, as" in said
 
 
 def test_wrong_options_are_refused(lab):
@@ -234,6 +244,11 @@ def test_a_second_card_a_released_worker_and_a_dead_machine(network, folder):
     assert "upgrade" in report.having("notMade")["old", "tasks"]
     assert "does not answer" in report.having("notMade")["dead", "tasks"]
     assert ("n1", "folder.snapshot") in report.having("passed")
+
+    wait_for("the status to miss it", lambda: "worker dead" in lab.operate("lote status || true"), 90, 0.5)
+    exit_code = "lote doctor --only limits --host n1,dead >/dev/null 2>&1 && echo 0 || echo $?"
+    assert lab.operate(exit_code) == "3\n"
+    assert lab.operate(f"lote host drain dead >/dev/null; {exit_code}") == "0\n"
 
 
 @pytest.mark.timeout(1500)

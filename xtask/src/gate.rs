@@ -68,9 +68,10 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
 pub const NEWEST_SDK_TESTS: [&str; 4] = ["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// The tests of `tests/cluster` that the short suite (the gate) runs.
-pub const CLUSTER_TESTS: [&str; 30] = [
+pub const CLUSTER_TESTS: [&str; 31] = [
     "test_apart.py",
     "test_disk.py::test_the_only_disk_is_full",
+    "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
     "test_examples.py::test_gpus_pipeline_and_output",
     "test_fault_table.py::test_every_kind_of_job_ends_truthfully[shutdown_by_systemd]",
     "test_invariants.py",

@@ -79,6 +79,6 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
     let report = Report::new(cluster.software, runner.client.person(), findings);
     output::say(arguments.common.output, &serde_json::to_value(&report)?, &report.text())?;
-    let is_any_down = cluster.machines.iter().any(|machine| machine.is_down);
-    Ok(ExitCode::from(report.exit_code(is_any_down)))
+    let lacks_answers = runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);
+    Ok(ExitCode::from(report.exit_code(lacks_answers)))
 }

@@ -30,6 +30,7 @@ pub struct Machine {
     pub serves_people: bool,
     /// Whether the worker runs all tasks as its own user.
     pub has_one_user: bool,
+    /// Whether the machine does not answer, although no operator has drained it.
     pub is_down: bool,
     pub member: members::Machine,
     /// The error says why the machine takes no tasks.
@@ -54,7 +55,7 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
         ensure!(!pools.partitions.is_empty(), "there is no pool `{name}`; `lote pool list` shows them");
     }
 
-    let Status { software, mut hosts, .. } = client.fetch(status::PATH).await?;
+    let Status { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
     for name in &arguments.host {
         ensure!(
             hosts.iter().any(|host| host.name == *name),
@@ -67,6 +68,8 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
     let mut names = BTreeSet::new();
     hosts.retain(|host| names.insert(host.name.clone()) && is_wanted(host, &pools, arguments));
 
+    // The cluster's health leaves out drained machines, which may be switched off on purpose.
+    let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
     let listed: Members<members::Machine> = client.fetch("/lote/machines").await?;
     let describe = |host: status::Host| {
         let named = listed.members.iter().filter(|member| member.is_worker() && member.name == host.name);
@@ -75,7 +78,7 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
             place: place(&host, &pools),
             serves_people: host.task_users.as_deref() == Some("people"),
             has_one_user: host.user().is_some(),
-            is_down: is_down(&host),
+            is_down: is_silent(&host) && misses_workers,
             name: host.name,
             software: host.software,
         }
@@ -110,12 +113,12 @@ fn is_wanted(host: &status::Host, pools: &Partitions, arguments: &Arguments) -> 
     is_in_pool || (arguments.pool.is_none() && !host.shares_machine)
 }
 
-fn is_down(host: &status::Host) -> bool {
+fn is_silent(host: &status::Host) -> bool {
     host.state == MemberState::Unknown || host.state == MemberState::Lost
 }
 
 fn place(host: &status::Host, pools: &Partitions) -> Result<Place, String> {
-    if is_down(host) {
+    if is_silent(host) {
         return Err("the machine does not answer".to_owned());
     }
     if host.state != MemberState::Joined {

@@ -4,7 +4,7 @@ use lote_shared::typed::hostlist::sort_key;
 use lote_terminal::output::one_line;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The exit code if a machine is down, or none could be checked.
+/// The exit code if a machine did not answer in time, or none could be checked.
 const INCOMPLETE: u8 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -166,11 +166,11 @@ impl Report {
         Report { software, person, passed, failed, warnings, not_made, checks }
     }
 
-    pub fn exit_code(&self, is_any_down: bool) -> u8 {
+    pub fn exit_code(&self, lacks_answers: bool) -> u8 {
         let has_run = |finding: &Finding| finding.check == Check::Tasks && finding.outcome.has_passed();
         if self.failed > 0 {
             1
-        } else if !is_any_down && self.checks.iter().any(has_run) {
+        } else if !lacks_answers && self.checks.iter().any(has_run) {
             0
         } else {
             INCOMPLETE

@@ -134,12 +134,19 @@ pub struct Runner {
     person: Option<Person>,
     deadline: Cell<Instant>,
     is_interrupted: Cell<bool>,
+    has_given_up: Cell<bool>,
 }
 
 impl Runner {
     pub fn new(client: Client) -> Runner {
         let person = Person::signed_in(&client);
-        Runner { client, person, deadline: Cell::new(Instant::now()), is_interrupted: Cell::new(false) }
+        Runner {
+            client,
+            person,
+            deadline: Cell::new(Instant::now()),
+            is_interrupted: Cell::new(false),
+            has_given_up: Cell::new(false),
+        }
     }
 
     pub fn person(&self, identity: Identity) -> Option<&Person> {
@@ -157,8 +164,14 @@ impl Runner {
         self.is_interrupted.set(true);
     }
 
+    /// Whether a machine was silent, or the time ran out.
+    pub fn has_given_up(&self) -> bool {
+        self.has_given_up.get()
+    }
+
     fn check_time(&self) -> Result<(), NoAnswer> {
         if self.is_interrupted.get() || Instant::now() >= self.deadline.get() {
+            self.has_given_up.set(true);
             return Err(NoAnswer::NotRun(
                 "the time ran out; try fewer checks, with --only or --host".to_owned(),
             ));
@@ -214,6 +227,7 @@ impl Runner {
 
         let started = self.poll(async || Ok((self.task(job).await?["state"] != "active").then_some(())));
         timeout(STARTED_WITHIN, started).await.map_err(|_| {
+            self.has_given_up.set(true);
             let seconds = STARTED_WITHIN.as_secs();
             NoAnswer::NotRun(format!(
                 "the machine does not answer, or needs more than {seconds} s to start a task"

@@ -8,9 +8,10 @@ use crate::runner::{Job, NoAnswer};
 use futures::future::join_all;
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 const ALONE: &str = "no second machine runs the check";
-const READY_WITHIN: Duration = Duration::from_secs(12);
+const READY_WITHIN: Duration = Duration::from_secs(16);
 
 /// A machine that takes part in the meeting.
 struct Peer<'a> {
@@ -71,10 +72,11 @@ async fn meet(peers: &[Peer<'_>]) -> Vec<Connections> {
     };
     let jobs: Vec<(_, Job)> = peers.iter().map(|peer| (peer.target.runner, job_of(peer))).collect();
 
+    let ready_by = Instant::now() + READY_WITHIN;
     let listening = join_all(jobs.iter().map(|(runner, job)| async move {
         runner.start(job).await?;
         // The tasks of the other machines must not wait until their time limit.
-        let ready = tokio::time::timeout(READY_WITHIN, runner.answer::<Result<(), String>>(job, 0)).await;
+        let ready = timeout_at(ready_by, runner.answer::<Result<(), String>>(job, 0)).await;
         ready
             .map_err(|_| NoAnswer::NotRun("the task started too late".to_owned()))??
             .map_err(NoAnswer::NotRun)

@@ -9,7 +9,7 @@ use std::fs;
 pub struct SystemFacts {
     pub kernel: String,
     pub clock_ms: u64,
-    /// What keeps this machine's kernel from enforcing limits, whoever runs the worker.
+    /// What keeps this machine's kernel from enforcing limits.
     pub cgroup_obstacle: Option<String>,
 }
 
