@@ -44,6 +44,10 @@ impl ClusterVersion {
     /// Adds: typed processes and Slurm options; independent start conditions; retries within their job; one account of resources for each
     /// machine; pool rules and planned drains; tasks that outlive an outage; quotas for each person; snapshots of folders.
     pub const V11: ClusterVersion = ClusterVersion(11);
+    /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks; ranks divided among machines; lending, and
+    /// reclaiming idle GPUs; successors of several jobs on one node; drains that end by themselves; holds after a restore or failed prologs;
+    /// notifications of schedules; surveys, histories and reboots of machines; join tokens that grant trust; the time of the last backup.
+    ///
     /// Not released yet: its commands and rules may still change.
     pub const V12: ClusterVersion = ClusterVersion(12);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and

@@ -12,7 +12,7 @@
 //! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of `lote up` killed and stopped, and of a
 //! coordinator with a worker. The release itself reported index and hash, in a backup.
 
-mod version_11;
+mod version_12;
 
 use crate::engine::Engine;
 use crate::replication::apply::applier::{Applier, MemoryHome};
@@ -262,7 +262,7 @@ fn since_version_9() -> Vec<Command> {
 }
 
 async fn record(version: u32) {
-    record_history(&version_11::history(), &folder(version).join("new"));
+    record_history(&version_12::history(), &folder(version).join("new"));
 
     let scratch = tempfile::tempdir().unwrap();
     let (engine, replica) = open(Config::new(scratch.path())).await.unwrap();
@@ -295,7 +295,7 @@ fn record_history(world: &World, golden: &Path) {
     };
     let mut entries = vec![entry(0, EntryPayload::Blank)];
     for (stamp, command) in &world.log {
-        let bytes = command.encode(RECORDED).unwrap();
+        let bytes = command.encode(world.cluster.version()).unwrap();
         let payload = Payload::new(stamp.now, std::iter::once(bytes.as_slice()));
         entries.push(entry(stamp.index, EntryPayload::Normal(payload)));
     }
@@ -351,6 +351,12 @@ async fn golden_logs_come_to_the_recorded_state() {
             assert!(cluster.all_tasks().count() > 3, "a log of nothing proves nothing");
         }
     }
+}
+
+#[test]
+fn the_history_of_the_newest_version_can_be_recorded() {
+    let scratch = tempfile::tempdir().unwrap();
+    record_history(&version_12::history(), scratch.path());
 }
 
 #[test]
