@@ -3,7 +3,6 @@
 use super::*;
 use crate::attempt::words::words;
 use crate::keeper::spawn::{ProcessHandles, spawn};
-use crate::keeper::starters::Starters;
 use lote_shared::model::{EnvironmentSetting, TaskId};
 use lote_shared::spec::TaskSpec;
 use lote_shared::spec::process::Limit;
@@ -11,9 +10,6 @@ use lote_shared::versions::process::to_shell_line;
 use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
-use std::sync::LazyLock;
-
-static STARTERS: LazyLock<Starters> = LazyLock::new(Starters::default);
 
 /// Starts the task with `root` as its directory.
 fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
@@ -49,9 +45,7 @@ fn begin(root: &Path, task: &TaskSpec) -> Option<Pid> {
     spec.environment.extend(variables.into_iter().map(|one| (one.name, one.value)));
 
     let null = File::open("/dev/null").unwrap();
-    let started = STARTERS.start(spec.into(), ProcessHandles::default(), move |spec, handles| {
-        spawn(spec, handles, "test", &null)
-    });
+    let started = spawn(&spec, &ProcessHandles::default(), "test", &null);
     Pid::from_raw(started.unwrap().cast_signed())
 }
 
