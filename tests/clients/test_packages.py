@@ -16,21 +16,21 @@ import runtimes
 from lote_cluster import processes_naming, wait_for
 from manual import lab_set_up, lines_of
 
-pytestmark = pytest.mark.once
+pytestmark = [pytest.mark.once, pytest.mark.timeout(420)]
 
 RIGHT = "every count equals the local computation"
 #: No setting of this run gets to what is installed.
 CLEAN = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
 
 
-def run(*command: object, **options) -> str:
+def run(*command: object, timeout: int = 100, **options) -> str:
     environment = {**CLEAN, **options.pop("env", {})}
     done = subprocess.run(
         [str(word) for word in command],
         env=environment,
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=timeout,
         check=False,
         **options,
     )
@@ -52,7 +52,8 @@ def debian(tmp_path_factory) -> Path:
     if os.geteuid() != 0 or not shutil.which("mmdebstrap"):
         pytest.skip("needs root and mmdebstrap (Debian: mmdebstrap)")
     archive = tmp_path_factory.mktemp("debian") / "root.tar"
-    run("mmdebstrap", "--quiet", "--variant=essential", "--include=passwd,systemd", "bookworm", archive)
+    included = "--include=passwd,systemd,libpam-systemd"
+    run("mmdebstrap", "--quiet", "--variant=essential", included, "bookworm", archive, timeout=300)
     return archive
 
 
@@ -213,6 +214,24 @@ ls /var/backups/lote
     try:
         with own_systemd.booted(root) as run_there:
             assert run_there(script).splitlines()[-1].startswith("lote-000001-")
+    except own_systemd.Unusable as reason:
+        pytest.skip(f"no systemd of its own: {reason}")
+
+
+def test_a_lab_and_a_personal_queue_start_at_boot(packages, debian, tmp_path):
+    root, inside = machine(packages, debian, tmp_path)
+    inside("dpkg --install /lote.deb; useradd --create-home anna")
+    helpers = SERVICES + """anna() { runuser -u anna -- sh -ec "cd; $1"; }\n"""
+    own = "export LOTE_DATA_DIR=/home/anna/queue"
+    try:
+        with own_systemd.booted(root) as run_there:
+            run_there("lote service install; loginctl enable-linger anna")
+            run_there(f"{helpers}anna '{own}; lote service install -- --cores 1'")
+        with own_systemd.booted(root) as run_there:
+            run_there(f"{helpers}until_there anna sinfo; until_there anna '{own}; lote status'")
+            assert run_there(f"{helpers}anna 'sbatch --wait -o who --wrap whoami; cat who'").endswith("anna\n")
+            assert run_there(f"{helpers}anna '{own}; lote service uninstall; lote run whoami'").endswith("anna\n")
+            assert not list((root / "home/anna/.config").rglob("*.service"))
     except own_systemd.Unusable as reason:
         pytest.skip(f"no systemd of its own: {reason}")
 
