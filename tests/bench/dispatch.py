@@ -4,9 +4,9 @@ Prints the medians of tasks per second and of the processor's time for each task
 worker, keeper, client or command, and the processes of the tasks. Each side has a control group of its own for that, so
 it needs root. Runs take turns; the machine is to be idle otherwise.
 
-It runs on the file system of the temporary folder (`TMPDIR`) and on a tmpfs. On ext4 a freshly freed inode is not handed
-out again for half a minute, and looking past many of them takes longer than the rest of a task: after a large deletion
-the figures speak of the disk.
+It runs on the file system of the temporary folder (`TMPDIR`). On ext4 a freshly freed inode is not handed out again for
+half a minute, and looking past many of them takes longer than the rest of a task: after a large deletion the figures
+speak of the disk. Tasks in snapshots delete many files, so they run last.
 """
 
 import argparse
@@ -29,8 +29,8 @@ from machine import Machine
 from member_processes import Members, voters
 from raw import RawBatch
 
+SWEEP = "job submit --wait --array 1-{}"
 GROUPS = Path("/sys/fs/cgroup")
-MEMORY = Path("/dev/shm")
 
 
 class ControlGroup:
@@ -273,19 +273,17 @@ class ByPeople:
 
 def everyday(fresh, lab, suffix=""):
     """The ways in which people submit."""
-    sweep = "job submit --wait --array 1-{}"
     return [
         ByCommand(fresh, f"on a fresh lote up{suffix}", None),
-        ByPeople(lab, f"a person{suffix}", f"{sweep} -- true"),
-        ByPeople(lab, f"with --memory{suffix}", f"{sweep} --memory 100M -- true"),
-        ByPeople(lab, f"two people at once{suffix}", f"{sweep} -- true", ("ann", "bob")),
+        ByPeople(lab, f"a person{suffix}", f"{SWEEP} -- true"),
+        ByPeople(lab, f"with --memory{suffix}", f"{SWEEP} --memory 100M -- true"),
+        ByPeople(lab, f"two people at once{suffix}", f"{SWEEP} -- true", ("ann", "bob")),
         ByPeople(lab, f"sbatch --array{suffix}", "slurm sbatch -W -a 1-{} -o /dev/null --wrap /bin/true"),
-        ByPeople(lab, f"in a snapshot{suffix}", f"{sweep} --bring always -- true"),
     ]
 
 
-def measure(folder, arguments):
-    tempfile.tempdir = str(folder)
+def measure(arguments):
+    folder = tempfile.gettempdir()
     kind = subprocess.run(["stat", "-f", "-c", "%T", folder], capture_output=True, text=True, check=True)
     sides = [Xargs()]
     if arguments.hyperqueue:
@@ -294,19 +292,27 @@ def measure(folder, arguments):
     clusters = embedded, three = [Embedded("lote"), Three("three")]
     sides += [ByRest(embedded), ByCommand(three, "three coordinators")]
     builds = {"": binary()} | ({", before": arguments.before} if arguments.before else {})
+    labs = {}
     for number, (suffix, program) in enumerate(builds.items()):
         fresh, lab = Fresh(f"fresh-{number}", program), Lab(f"lab-{number}", program)
         clusters += [fresh, lab]
         sides += everyday(fresh, lab, suffix)
+        labs[suffix] = lab
 
     rates, costs = defaultdict(list), defaultdict(list)
-    try:
+
+    def take_turns(sides):
         for turn in range(arguments.repeat):
             for side in sides:
                 before, begun = side.group.seconds(), time.monotonic()
                 side.run(arguments.tasks, turn)
                 rates[side.name].append(arguments.tasks / (time.monotonic() - begun))
                 costs[side.name].append((side.group.seconds() - before) / arguments.tasks * 1e6)
+
+    try:
+        take_turns(sides)
+        line = f"{SWEEP} --bring always -- true"
+        take_turns([ByPeople(lab, f"in a snapshot{suffix}", line) for suffix, lab in labs.items()])
     finally:
         for side in [*sides, *clusters]:
             side.close()
@@ -327,9 +333,7 @@ def main():
         "--hyperqueue", metavar="PYTHON", help="a Python that has the package `hyperqueue`, as baseline"
     )
     parser.add_argument("--before", metavar="PROGRAM", type=Path, help="an earlier `lote`, to compare with")
-    arguments = parser.parse_args()
-    for folder in dict.fromkeys([Path(tempfile.gettempdir()), MEMORY]):
-        measure(folder, arguments)
+    measure(parser.parse_args())
 
 
 if __name__ == "__main__":
