@@ -62,23 +62,27 @@ impl Promise {
     }
 }
 
+fn sum_of_largest<T: Ord + std::iter::Sum>(count: usize, values: impl Iterator<Item = T>) -> T {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.into_iter().rev().take(count).sum()
+}
+
 pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
     for host in cluster.hosts() {
         let Some((has, _)) = cluster.machine_of(host.key) else { continue };
-        let claims: Vec<_> = cluster
-            .claims_on_machine(host.key)
-            .map(|(task, claim)| (task.job, task.held_by(), claim))
-            .collect();
-        let sum = |count: usize| {
-            claims.iter().take(count).fold(Resources::default(), |sum, (.., claim)| sum.plus(claim))
+        let (nodes, claims): (Vec<_>, Vec<_>) =
+            cluster.claims_on_machine(host.key).map(|(task, claim)| (task.held_by(), claim)).unzip();
+
+        // A node runs at most one task in each slot, and its further tasks are prefetched. Any of them may run together.
+        let only_node = nodes.first().filter(|first| nodes.iter().all(|node| node == *first));
+        let running =
+            only_node.and_then(|node| cluster.node((*node)?)).map_or(claims.len(), |node| node.slots.into());
+        let claimed = Resources {
+            cores: sum_of_largest(running, claims.iter().map(|claim| claim.cores)),
+            memory_mib: sum_of_largest(running, claims.iter().map(|claim| claim.memory_mib)),
+            gpus: sum_of_largest(running, claims.iter().map(|claim| claim.gpus)),
         };
-        // If one node holds only identical tasks of one job, count one task per slot: the remaining tasks are prefetched and do not run.
-        let only_node = claims
-            .first()
-            .filter(|first| claims.iter().all(|claim| claim == *first))
-            .and_then(|(_, node, _)| *node);
-        let claimed =
-            sum(only_node.and_then(|node| cluster.node(node)).map_or(claims.len(), |node| node.slots.into()));
         if !claimed.fit_in(&has) {
             return Err(format!("tasks claim {claimed} on `{}`, which has {has}", host.name));
         }
