@@ -1,6 +1,6 @@
 //! An attempt's staging folder (stage): the files that the attempt writes, and the record that says whose they are. Blocking.
 
-use super::{make_folder, paths_in, remove};
+use super::{make_folder, remove};
 use lote_shared::chunks::Manifest;
 use lote_shared::model::Producer;
 use lote_shared::protocol::results::{ResultFacts, ResultKind, ResultTicket};
@@ -79,8 +79,14 @@ impl Stage {
             path.file_name().is_some_and(|name| name == HOME || name.to_string_lossy().starts_with(UPPER))
         };
         let is_empty = |path: PathBuf| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-        let is_unlisted = fs::read_dir(&self.0).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
-        is_unlisted || !paths_in(&self.0).filter(is_written).all(is_empty)
+
+        match fs::read_dir(&self.0) {
+            Ok(mut entries) => entries.any(|entry| match entry {
+                Ok(entry) => is_written(&entry.path()) && !is_empty(entry.path()),
+                Err(_) => true,
+            }),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
     }
 
     pub(super) fn remove(&self) {
