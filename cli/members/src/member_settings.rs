@@ -113,7 +113,7 @@ pub struct WorkerArguments {
     /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default: 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
-    /// IP address at which the other machines of a job reach this one [default: the address used to reach the coordinators]
+    /// IP address at which the other machines of a job reach this one [default: its address on the route to the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Find other members on the local network by multicast, if addresses have changed

@@ -167,7 +167,7 @@ impl Folders {
         }
     }
 
-    /// Removes a stage in which the task wrote nothing. The next task does not wait for that, as it gains no room.
+    /// Removes a stage in which the task wrote nothing. The removal frees hardly any space, so the next task does not wait for it.
     fn remove_untouched(&self, stage: &Stage) {
         let discarded = self.discarded_name();
         match fs::rename(&stage.0, &discarded) {

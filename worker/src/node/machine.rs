@@ -46,7 +46,7 @@ const START_WAITS_MS: u64 = 200;
 const FLUSH_AFTER_MS: u64 = 2;
 /// How long reports are batched while queued tasks keep the slots busy: saving a message is then worth the delay.
 const FLUSH_AFTER_BUSY_MS: u64 = 8;
-/// How long reports are batched while more than half of the prefetched tasks are left. Each message costs the leader two syncs.
+/// How long reports are batched while more than half of the prefetched tasks are left. Fewer messages save the leader work.
 const FLUSH_AFTER_STOCKED_MS: u64 = 30;
 /// A batch of reports is sent at once when it reaches this size.
 const FLUSH_AT_COUNT: usize = 256;

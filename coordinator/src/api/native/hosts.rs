@@ -47,7 +47,7 @@ async fn look_up(admin: &Admin, caller: &Caller, name: &str) -> Result<HostDetai
     found.map_err(|why| refuse(StatusCode::NOT_FOUND, "MemberNotFound", &why))
 }
 
-/// Finds a worker by name or peer id. A replacement often has the name of a lost or removed worker, and is then the one meant.
+/// Finds a worker by name or peer id. Prefers a live worker, because a replacement often reuses the name of a lost worker.
 fn find<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a HostRecord, String> {
     let named: Vec<_> = cluster.hosts().filter(|host| host.name == name || host.peer == name).collect();
     let is_live = |host: &HostRecord| host.state != HostState::Lost;

@@ -78,7 +78,7 @@ pub fn departed_node(w: &mut World) {
     assert_eq!(w.cluster.host_of_node(node).is_some(), is_raised(w));
 }
 
-/// A machine reboots once it is idle. A drain that an operator orders meanwhile applies afterwards.
+/// A machine reboots once it is idle. If an operator drains it before the reboot ends, it stays drained.
 pub fn reboot(w: &mut World) {
     let (lab, [node]) = Lab::new(w, "reboot");
     let HostRecord { key: host, peer, .. } = host_of(w, node);
