@@ -33,7 +33,7 @@ impl Cluster {
                 self.note_failure(step, *attempt, line);
             }
             // For a multi-node task, the remaining details are stored only for the primary node.
-            let Some((account, job)) = self.task_of(*attempt) else { continue };
+            let Some((account, job)) = self.tasks.job_of(*attempt) else { continue };
             let AttemptRef { task, attempt } = *attempt;
             if let Some(peak_mib) = facts.peak_mib {
                 step.put(keys::peak(account, task, attempt), &(attempt, peak_mib));
@@ -49,12 +49,6 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The account and the job of an attempt's task; `None` if the task or the attempt number is unknown.
-    fn task_of(&self, attempt: AttemptRef) -> Option<(AccountId, JobKey)> {
-        let task = self.tasks.get(attempt.task).filter(|task| attempt.attempt <= task.attempt)?;
-        Some((task.account, task.job))
-    }
-
     /// Adds an attempt's usage to its job, and returns that job. A subtask's usage counts only towards the job's total; the usage
     /// of preparations and releases is not kept.
     fn note_usage(
@@ -63,7 +57,7 @@ impl Cluster {
         attempt: AttemptRef,
         usage: &Usage,
     ) -> Option<(AccountId, JobKey)> {
-        let of_task = self.task_of(attempt);
+        let of_task = self.tasks.job_of(attempt);
         if let Some((account, _)) = of_task {
             step.put(keys::usage(account, attempt.task, attempt.attempt), usage);
         }

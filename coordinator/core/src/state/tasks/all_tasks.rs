@@ -6,7 +6,7 @@
 use super::packed::{GROUP_TASKS, Group, Packed};
 use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::table::{Counted, Numbered};
-use lote_types::model::TaskKey;
+use lote_types::model::{AccountId, AttemptRef, JobKey, TaskKey};
 use std::borrow::Borrow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -69,6 +69,19 @@ impl Tasks {
     pub fn get(&self, key: impl Borrow<TaskKey>) -> Option<&TaskRecord> {
         let key = *key.borrow();
         self.loose.get(key).or_else(|| self.packed(key)?.get(key, || self.note_opened(Group::of(key))))
+    }
+
+    /// The account and the job of an attempt's task; `None` if the task or the attempt number is unknown.
+    ///
+    /// Each host's late report of usage touches many groups. Unpacking them would take a third of a busy leader's time.
+    pub fn job_of(&self, AttemptRef { task, attempt }: AttemptRef) -> Option<(AccountId, JobKey)> {
+        let common = self.packed(task).and_then(|packed| packed.common_job);
+        if let Some(common) = common.filter(|common| attempt <= common.attempt) {
+            return Some((common.account, common.job));
+        }
+
+        let task = self.get(task).filter(|task| attempt <= task.attempt)?;
+        Some((task.account, task.job))
     }
 
     fn note_opened(&self, group: Group) {
@@ -207,9 +220,26 @@ impl Tasks {
 mod tests {
     use super::*;
     use crate::state::reply::Version;
-    use lote_types::model::{AccountId, JobKey, TaskId, TaskResult, Timestamp};
+    use lote_types::model::{Attempt, TaskId, TaskResult, Timestamp};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+
+    #[test]
+    fn the_job_of_a_packed_task_is_found_without_unpacking() {
+        let mut tasks = Tasks::default();
+        for key in Group(1).keys() {
+            let version = Version { etag: 1, modified: Timestamp(1) };
+            let task = TaskRecord::new(key, AccountId(1), JobKey(7), TaskId::of_number(0), version);
+            let place = TaskPlace::Completed { result: TaskResult::Success };
+            tasks.load(TaskRecord { place, attempt: Attempt(1), ..task });
+        }
+        tasks.tidy(TaskKey(30));
+        assert_eq!(tasks.packed_len(), tasks.len());
+
+        let job = tasks.job_of(AttemptRef { task: TaskKey(GROUP_TASKS), attempt: Attempt(1) });
+        assert_eq!(job, Some((AccountId(1), JobKey(7))));
+        assert!(tasks.opened.groups().is_empty());
+    }
 
     proptest! {
         #[test]
@@ -225,18 +255,25 @@ mod tests {
                 if op == 0 {
                     prop_assert_eq!(tasks.remove(key).map(|task| *task), tree.remove(&key));
                 } else if op == 1 && !tree.contains_key(&key) {
-                    let task = TaskRecord::new(key, AccountId(1), JobKey(1), id, version);
+                    let job = JobKey(u32::try_from(number / 10).unwrap());
+                    let task = TaskRecord::new(key, AccountId(1), job, id, version);
                     tree.insert(key, task.clone());
                     tasks.insert(key, task);
                 } else if let Some(task) = tasks.get_mut(key) {
                     let result = TaskResult::Success;
                     task.place = if op == 2 { TaskPlace::Ready } else { TaskPlace::Completed { result } };
                     task.version = version;
+                    task.attempt.0 += 1;
                     tree.insert(key, task.clone());
                     tasks.changed(key);
                 }
                 tasks.tidy(TaskKey(30));
                 prop_assert_eq!((tasks.len(), tasks.get(key)), (tree.len(), tree.get(&key)));
+                for attempt in (0..4).map(Attempt) {
+                    let known = tree.get(&key).filter(|task| attempt <= task.attempt);
+                    let job = tasks.job_of(AttemptRef { task: key, attempt });
+                    prop_assert_eq!(job, known.map(|task| (task.account, task.job)));
+                }
             }
             prop_assert!(tasks.values().eq(tree.values()));
             prop_assert!(tasks.from(TaskKey(from)).eq(tree.range(TaskKey(from)..).map(|(_, task)| task)));

@@ -3,7 +3,7 @@
 use crate::state::packing::{Text, put_text, take_text};
 use crate::state::records::TaskRecord;
 use crate::state::step::ROW_VERSION;
-use lote_types::model::{TaskId, TaskKey};
+use lote_types::model::{AccountId, Attempt, JobKey, TaskId, TaskKey};
 use lote_types::protocol::codec;
 use std::sync::OnceLock;
 
@@ -25,10 +25,27 @@ impl Group {
     }
 }
 
+/// The job of all tasks in a group.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CommonJob {
+    pub account: AccountId,
+    pub job: JobKey,
+    /// Every task has had at least this attempt.
+    pub attempt: Attempt,
+}
+
+impl CommonJob {
+    fn of(records: &[TaskRecord]) -> Option<CommonJob> {
+        let TaskRecord { account, job, attempt, .. } = *records.iter().min_by_key(|task| task.attempt)?;
+        records.iter().all(|task| task.job == job).then_some(CommonJob { account, job, attempt })
+    }
+}
+
 /// The packed tasks of one group.
 #[derive(Debug, Clone)]
 pub(super) struct Packed {
     pub group: Group,
+    pub common_job: Option<CommonJob>,
     /// One bit for each task of the group that was packed.
     packed: u64,
     /// One bit for each packed task that has not been removed.
@@ -58,7 +75,9 @@ impl Packed {
                 row = new.into();
             })?;
         }
-        Ok(Packed { group, packed: has, has, bytes: bytes.into(), records: OnceLock::new() })
+
+        let common_job = CommonJob::of(records);
+        Ok(Packed { group, common_job, packed: has, has, bytes: bytes.into(), records: OnceLock::new() })
     }
 
     pub fn has(&self, task: TaskKey) -> bool {
