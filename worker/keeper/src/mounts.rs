@@ -81,7 +81,7 @@ fn check(result: libc::c_long) -> Result<()> {
     }
 }
 
-fn unshare(kinds: libc::c_int) -> Result<()> {
+pub(crate) fn unshare(kinds: libc::c_int) -> Result<()> {
     // SAFETY: a plain system call on a number; no caller unshares its descriptors.
     check(unsafe { libc::unshare(kinds) }.into())
 }

@@ -2,7 +2,7 @@
 //!
 //! `/tmp` is a folder on the worker's disk. `/dev/shm` is a new tmpfs, which disappears when the attempt's last process exits.
 
-use super::{say, sys};
+use super::{mounts, say};
 use crate::removal::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
@@ -36,7 +36,7 @@ pub fn make(keeper: &Path, key: &str, needed: &[PathBuf]) -> io::Result<File> {
 }
 
 fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
-    sys::unshare_mounts()?;
+    mounts::unshare(libc::CLONE_NEWNS)?;
     // Let later mounts on the machine, such as automounted homes, propagate into the namespace.
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     for below in needed.iter().filter_map(|path| path.strip_prefix(TMP).ok()) {

@@ -148,15 +148,6 @@ pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     read
 }
 
-/// Moves the calling thread into a new mount namespace.
-pub fn unshare_mounts() -> io::Result<()> {
-    // SAFETY: a plain system call on a number; the thread keeps sharing its descriptors and memory.
-    match unsafe { libc::unshare(libc::CLONE_NEWNS) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
 /// Registers a non-blocking descriptor with tokio for readiness events.
 pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` stays open and refers to the same file for as long as it is owned.
