@@ -47,8 +47,6 @@ impl ClusterVersion {
     /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks; ranks divided among machines; lending, and
     /// reclaiming idle GPUs; successors of several jobs on one node; drains that end by themselves; holds after a restore or failed prologs;
     /// notifications of schedules; surveys, histories and reboots of machines; join tokens that grant trust; the time of the last backup.
-    ///
-    /// Not released yet: its commands and rules may still change.
     pub const V12: ClusterVersion = ClusterVersion(12);
     /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and
     /// it has one extra command.
