@@ -137,8 +137,8 @@ fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds `lote` as it is installed, or as [`dist`] does, and runs the bench against it; `more` goes to the bench.
-pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
+/// Builds `lote` with a cargo profile, or as [`dist`] does, and runs the bench against it; `more` goes to the bench.
+pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more: &[String]) {
     let example = match bench {
         Bench::Snapshot => Some("snapshot_latency"),
         Bench::LargeJobs => Some("large_jobs"),
@@ -151,19 +151,19 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
             // The bench of the lock also requests the console's pages.
             let package = if matches!(bench, Bench::Lock) { "lote-console" } else { "lote-coordinator" };
             let example = ["--package", package, "--example", example];
-            workspace::run(cargo().args(["run", "--release", "--quiet"]).args(example).arg("--").args(more))
+            workspace::run(
+                cargo().args(["run", "--profile", profile, "--quiet"]).args(example).arg("--").args(more),
+            )
         });
         return;
     }
-    let build =
-        || workspace::run(cargo().args(["build", "--profile", "dist", "--quiet"]).args(workspace::PROGRAMS));
-    let (is_there, lote) = match recorded {
-        true => (dist::run(steps), dist::program()),
-        false => (steps.run("optimised build of lote", build), target().join("dist/lote")),
+    let built = match recorded {
+        true => dist::run(steps).then(dist::program),
+        false => {
+            steps.make("optimised build of lote", || Ok(workspace::build_optimised(profile)?.join("lote")))
+        }
     };
-    if !is_there {
-        return;
-    }
+    let Some(lote) = built else { return };
     if let Bench::Sim = bench {
         return simulate(steps, &lote, more);
     }
@@ -177,8 +177,14 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
     }
     if matches!(bench, Bench::Leader | Bench::Ended | Bench::Console)
         && !steps.run("the hosts of the bench", || {
+            // Selecting the programs too keeps the features of the dependencies, so cargo reuses their build.
             let hosts = ["--package", "lote-tests", "--bin", "lote-bench-hosts"];
-            workspace::run(cargo().args(["build", "--profile", "dist", "--quiet"]).args(hosts))
+            workspace::run(
+                cargo()
+                    .args(["build", "--profile", profile, "--quiet"])
+                    .args(workspace::PROGRAMS)
+                    .args(hosts),
+            )
         })
     {
         return;
@@ -215,7 +221,7 @@ pub fn run(steps: &mut Steps, bench: Bench, recorded: bool, more: &[String]) {
             .arg(root().join("tests/bench").join(script))
             .args(more)
             .env("LOTE_BIN", &lote)
-            .env("LOTE_BENCH_HOSTS", target().join("dist/lote-bench-hosts"))
+            .env("LOTE_BENCH_HOSTS", target().join(profile).join("lote-bench-hosts"))
             .env("PYTHONPATH", modules)
             .env("PYTHONDONTWRITEBYTECODE", "1");
         workspace::run(&mut command)

@@ -19,17 +19,33 @@ const NEWEST: &str = "py16";
 const BETWEEN: &str = "py15";
 
 const WORKFLOW: &str = "test_workflow.py";
+/// The test that only [`real_lab`] runs.
+pub const REAL_LAB: &str = "test_packages_in_a_lab.py";
 
-/// Runs all tests with each generation, or those that `more` selects; `more` goes to pytest.
+/// Runs all tests but [`REAL_LAB`] with each generation, or those that `more` selects; `more` goes to pytest.
 pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
+    let selection = [format!("--ignore={REAL_LAB}")];
     for generation in [OLDEST, NEWEST] {
         match more {
-            [] => run_for_conformance(steps, generation, others, Vec::new()),
-            _ => run_some(steps, generation, others, &[], more),
+            [] => run_for_conformance(steps, generation, others, selection.to_vec()),
+            _ => run_some(steps, generation, others, &selection, more),
         }
     }
     if more.is_empty() {
         run_some(steps, BETWEEN, others, &[WORKFLOW.to_owned()], &[]);
+    }
+}
+
+/// Runs a whole lab in an emulated machine. The test runs alone and with an optimised build, because starved workers lose their leases.
+pub fn real_lab(steps: &mut Steps, more: &[String]) {
+    let built = steps.make("optimised build of lote", || workspace::build_optimised("release"));
+    if !built.is_some_and(|programs| package::run(steps, Some(&programs))) {
+        return;
+    }
+
+    let others = Others { packages: Some(target().join("packages")), ..Others::default() };
+    if let Some(pytest) = pytest(steps, OLDEST, &others) {
+        pytest.more(more).run(steps, "a real lab", &[REAL_LAB.to_owned()]);
     }
 }
 

@@ -30,7 +30,7 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_slurm.py::test_submitit",
     // These tests boot a kernel under qemu.
     "test_kernel_limits.py",
-    "test_packages_in_a_lab.py",
+    crate::clients::REAL_LAB,
     // These tests run thousands of tasks.
     "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",
     "test_manual_runs.py::test_two_thousand_frames",

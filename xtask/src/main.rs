@@ -48,8 +48,11 @@ enum Task {
     Bench {
         #[arg(value_enum)]
         name: bench::Bench,
+        /// The build to measure: `release` is what `cargo install` makes, and `dist` is in the packages.
+        #[arg(long, default_value = "release", value_parser = ["release", "dist"])]
+        profile: String,
         /// Of the build that `dist` makes; with `snapshot` and `large-jobs` it changes nothing.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "profile")]
         recorded: bool,
         /// Handed on to the bench.
         #[arg(last = true)]
@@ -80,7 +83,9 @@ fn main() -> ExitCode {
     let mut steps = Steps::default();
     match &arguments.task {
         Task::Test { suite, more } => suites::run(&mut steps, *suite, more),
-        Task::Bench { name, recorded, more } => bench::run(&mut steps, *name, *recorded, more),
+        Task::Bench { name, profile, recorded, more } => {
+            bench::run(&mut steps, *name, profile, *recorded, more)
+        }
         Task::Dist => drop(dist::run(&mut steps)),
         Task::Package { programs } => drop(package::run(&mut steps, programs.as_deref())),
         Task::Docs => drop(steps.run("the manual", write_manual)),

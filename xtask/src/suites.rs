@@ -23,6 +23,8 @@ pub enum Suite {
     Cluster,
     /// What worked with the releases: their own client tests, and folders that they have written.
     Released,
+    /// The Debian package in a virtual machine with systemd, NFS and reboots; needs root and qemu.
+    Lab,
 }
 
 /// Runs a suite; `more` goes to its test runners.
@@ -52,6 +54,7 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
             cluster::run(steps, &[], more);
             released::folders(steps);
             released::client_tests(steps, &others, more);
+            clients::real_lab(steps, more);
             if more.is_empty() {
                 check_conformance(steps);
             }
@@ -67,6 +70,7 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
             clients::run(steps, &others, more);
         }
         Suite::Cluster => cluster::run(steps, &[], more),
+        Suite::Lab => clients::real_lab(steps, more),
         Suite::Released => {
             released::folders(steps);
             let others = Others::all(steps, more);

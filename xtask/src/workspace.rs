@@ -53,6 +53,12 @@ pub fn build_lote(more: &[&str]) -> Result<()> {
         .args(more))
 }
 
+/// Builds the installed programs with an optimising profile, and returns their folder.
+pub fn build_optimised(profile: &str) -> Result<PathBuf> {
+    run(cargo().args(["build", "--quiet", "--profile", profile]).args(PROGRAMS))?;
+    Ok(target().join(profile))
+}
+
 /// The program that [`build_lote`] builds.
 pub fn lote() -> PathBuf {
     target().join("debug/lote")
