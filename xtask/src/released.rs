@@ -53,6 +53,9 @@ const MACHINES_TAB: (&str, &str) = (
     "pools and nodes are under the tab Machines",
 );
 
+const COUNT_OF_SERVICES: (&str, &str) =
+    ("test_packages.py::test_the_debian_package", "the package has a fourth service, `lote-backup`");
+
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
     SECOND_RETRY,
@@ -122,6 +125,7 @@ const RELEASES: [Release; 4] = [
             SECOND_RETRY,
             NEAR_MISSES,
             MACHINES_TAB,
+            COUNT_OF_SERVICES,
             SCHEDULE_REFUSALS,
             (
                 "test_slurm_inside.py::test_a_file_that_cannot_be_opened_fails_the_task",
@@ -156,6 +160,7 @@ const RELEASES: [Release; 4] = [
             ),
             ("test_retry.py::test_in_the_console", "a job of one task has one Retry button, and no table"),
             MACHINES_TAB,
+            COUNT_OF_SERVICES,
             SCHEDULE_REFUSALS,
             (
                 "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
