@@ -70,7 +70,7 @@ def paints(page, url: str) -> str:
     loads = []
     for _ in range(LOADS):
         page.goto(url)
-        paint = page.wait_for_function("performance.getEntriesByName('first-contentful-paint')[0]?.startTime")
+        paint = page.wait_for_function("() => performance.getEntriesByName('first-contentful-paint')[0]?.startTime")
         server = page.evaluate("performance.getEntriesByType('navigation').map((n) => n.responseEnd - n.requestStart)")
         loads.append((paint.json_value(), server[0]))
         page.goto(page.base + "/help")

@@ -72,7 +72,7 @@ def test_pictures_are_a_sheet_with_gaps(farm, visit):
     ]
     playwright.expect(page.locator(".sheet .gap")).to_have_text("failed")
     pictures.last.scroll_into_view_if_needed()
-    page.wait_for_function("[...document.querySelectorAll('.sheet img')].at(-1).naturalWidth === 8")
+    page.wait_for_function("() => [...document.querySelectorAll('.sheet img')].at(-1).naturalWidth === 8")
     shown = page.request.get(pictures.first.evaluate("image => image.src"))
     assert (shown.headers["content-type"], shown.headers["x-content-type-options"]) == ("image/png", "nosniff")
     assert "sandbox" in shown.headers["content-security-policy"]
@@ -122,7 +122,7 @@ def test_what_output_files_stored_is_shown_without_the_node(farm, visit):
         # Who made which picture is not known, as both stored theirs in one folder.
         playwright.expect(page.get_by_role("heading", name="Stored by several tasks in")).to_be_visible()
         playwright.expect(page.locator(".sheet img")).to_have_count(2)
-        page.wait_for_function("document.querySelector('.sheet img').naturalWidth === 8")
+        page.wait_for_function("() => document.querySelector('.sheet img').naturalWidth === 8")
         playwright.expect(page.get_by_role("link", name="notes/b.txt")).to_be_visible()
         page.get_by_role("link", name="Download all as a zip").click()
         # What is missing is named first.
