@@ -219,6 +219,24 @@ def test_a_virtualenv_comes_along_with_its_editable_package(anna):
     assert (anna.read("out"), anna.read(".venv/new")) == ("7\n8\n", "")
 
 
+def test_a_virtualenv_runs_without_the_packages_of_its_base_python(anna):
+    library = Path(anna("/usr/bin/python3 -c 'import os; print(os.__file__)'").strip()).parent
+    packages = f"~/python/lib/{library.name}/site-packages"
+    anna(f"""mkdir -p ~/python/bin {packages}; touch {packages}/heavy.py
+        cp /usr/bin/python3 ~/python/bin; cp -r {library} ~/python/lib
+        ~/python/bin/python3 -m venv --without-pip .venv""")
+    # A script that names the packages' folder would bring the packages along.
+    script = 'python -c "import os; print(os.__file__)"; cd; find python -name heavy.py -printf %f'
+    sbatch = f". .venv/bin/activate; sbatch -W -o out --wrap '{script}'"
+    module = f"{anna.variables['HOME']}/python/lib/{library.name}/os.py"
+
+    anna(sbatch)
+    assert anna.read("out").split() == [module]
+
+    anna(f"PATH=$PATH:~/python/bin; {sbatch}")
+    assert anna.read("out").split() == [module, "heavy.py"]
+
+
 @pytest.mark.slow
 def test_a_sweep_with_scikit_learn(anna):
     anna(f"/usr/bin/python3 -m venv --without-pip .venv; mkdir far near; echo '{FIT}' >fit.py")
