@@ -179,12 +179,26 @@ def add_snapshots_and_steps(user: User) -> None:
     user.sbatch("--job-name steps --wait", '"$LOTE_PROGRAM" slurm srun --job-name only true')
 
 
+def add_lending_and_tables(user: User) -> None:
+    user.lote("pool set lab --lend --preemptible-qos scavenger --reclaim-idle 2h --keep-cores-per-gpu 2")
+    times = f"--every 1d --start-after {FAR_FUTURE}"
+    user.lote(f"schedule create nightly --pool lab {times} --gpus 1 --memory 2G --shell", "true | cat")
+
+    (user.folder / "rows.csv").write_text("sample,depth\na b,1\nc,2\n")
+    snapshot = "--here --bring always --sync *.ckpt --hold"
+    user.lote(f"job submit --pool lab --id rows --name sheet {snapshot} --table rows.csv --shell", "echo {sample}")
+
+    user.lote("job submit --pool lab --id resized --hold --cores 1 --time-limit 1h -- true")
+    user.lote("job set resized --task-time-limit 3h --cores 2 --memory 1G --may-idle true")
+
+
 # What each release stores beyond the earlier ones, oldest first.
 ADDITIONS = {
     "07d097f": add_azure_resources,
     "430dd06": add_requests_and_accounts,
     "8974e15": add_slurm_jobs,
     "7732dae": add_snapshots_and_steps,
+    "5a9d32bd": add_lending_and_tables,
 }
 
 
@@ -221,6 +235,11 @@ def read_contents(user: User, release: str) -> dict:
     if "7732dae" in releases_up_to(release):
         contents |= {path: user.get(path) for path in ["/lote/jobs/sized/resources", "/lote/jobs/gpu/resources"]}
         contents["sinfo"] = user.lote("slurm sinfo -h -p lab -o %l,%L")
+    if "5a9d32bd" in releases_up_to(release):
+        contents |= {path: user.get(path) for path in ["/lote/pools", "/lote/jobs/resized/resources"]}
+        for job in ["rows", "resized"]:
+            overview = user.get(f"/lote/jobs/{job}/overview")
+            contents[f"overview {job}"] = {name: overview[name] for name in ("name", "command", "timeLimitMs")}
     return without_transient(contents)
 
 

@@ -13,6 +13,7 @@ These are not pinned:
 - `lote logout --everywhere` and `lote login --token` without `--person` need a worker that is root.
 - The routes of a snapshot's results and `lote job pull`, a task's `/guest`, and `/use` need mounts or measurements.
 - `lote sim replay` needs no cluster.
+- `lote doctor` reports on the machine that it runs on, and `lote host reboot` needs a worker that may reboot it.
 - `/lote/join` is on a port of its own, for members and not for programs.
 """
 
@@ -379,6 +380,31 @@ def operating_of_7732dae(c: Calls):
         c.lote(command)
 
 
+def jobs_of_5a9d32bd(c: Calls):
+    c.lote("submit --id sized --name fit --hold --cores 1 --time-limit 1h --shell 'true | cat'")
+    c.lote("submit --dry-run -- echo ::: a b")
+    c.route("POST /lote/jobs/sized/needs", {"needs": {"timeLimitS": 7_200, "memoryMiB": 200}})
+    c.route("POST /lote/jobs/sized/may-idle", True)
+    c.lote("job set sized --task-time-limit 3h --may-idle false")
+    for job in ("sized", "failed", "running"):
+        c.route(f"GET /lote/jobs/{job}/overview")
+
+    job = {"key": "nightly", "pool": "absent", "command": ["true"]}
+    c.route("POST /lote/schedules", {"id": "daily", "times": {"everyS": 86_400}, "job": job})
+
+
+def operating_of_5a9d32bd(c: Calls):
+    worker = c.members.members()["w1"]
+    c.names["peer"] = worker["peer"]
+    c.route("GET /lote/machines/{peer}")
+    c.lote("host show w1")
+    c.route("POST /lote/members/{peer}/reboot", {"reason": "a new kernel"}, refused=True)
+    c.route("POST /lote/backup/taken", {})
+    c.route("POST /lote/restored/release", {})
+    c.lote("job release --restored")
+    c.lote("backup rotated --keep 2")
+
+
 PARTS_OF_8974E15 = (
     hosts,
     pools,
@@ -397,4 +423,9 @@ PARTS_OF_8974E15 = (
     access,
     upkeep,
 )
-PARTS = {"8974e15": PARTS_OF_8974E15, "7732dae": (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)}
+PARTS_OF_7732DAE = (*PARTS_OF_8974E15, jobs_of_7732dae, operating_of_7732dae)
+PARTS = {
+    "8974e15": PARTS_OF_8974E15,
+    "7732dae": PARTS_OF_7732DAE,
+    "5a9d32bd": (*PARTS_OF_7732DAE, jobs_of_5a9d32bd, operating_of_5a9d32bd),
+}

@@ -30,7 +30,7 @@ def check_new_tasks(lab: FaultLab) -> None:
     assert said.split() == ["0", "1"]
 
 
-@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae"])
+@pytest.mark.parametrize("name", ["07d097f", "430dd06", "8974e15", "7732dae", "5a9d32bd"])
 def test_the_keeper_of_a_release_serves_this_worker(lab, folder, name):
     release = unpack_release(name, folder)
 

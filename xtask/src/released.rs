@@ -74,7 +74,7 @@ const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
 ];
 
 /// All releases, oldest first.
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         commit: "07d097f",
         is_before_task_users: true,
@@ -168,6 +168,7 @@ const RELEASES: [Release; 4] = [
             ),
         ],
     },
+    Release { commit: "5a9d32bd", is_before_task_users: false, corrected: &[] },
 ];
 
 /// Opens the folders that each release has written.

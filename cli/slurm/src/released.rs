@@ -4,9 +4,10 @@ use crate::call::{Command, End};
 use crate::manual::COMMANDS;
 use lote_jobs::submit::getopt::Takes;
 
-const RELEASES: [&str; 2] = [
+const RELEASES: [&str; 3] = [
     include_str!("../../tests/release-8974e15-slurm.txt"),
     include_str!("../../tests/release-7732dae-slurm.txt"),
+    include_str!("../../tests/release-5a9d32bd-slurm.txt"),
 ];
 
 /// Whether the command reads this word as an option, and does not refuse it. A word that ends with `=` takes a value.
