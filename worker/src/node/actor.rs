@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio_util::task::TaskTracker;
 
 /// The maximum number of tries to remove a node's directory; a process may still be writing to it.
 const WIPE_TRIES: u32 = 25;
@@ -113,6 +114,8 @@ pub struct NodeActor {
     signals: mpsc::UnboundedSender<NodeExit>,
     roots: Roots,
     packs: Arc<Packs>,
+    /// The removals of task directories that run in the background.
+    removals: TaskTracker,
     log: NodeLog,
     first: Vec<Effect>,
     adopted: Vec<Adopted>,
@@ -139,6 +142,7 @@ impl NodeActor {
             stop_grace_ms: None,
             host,
             packs: Arc::new(Packs::new(layout.root.clone())),
+            removals: TaskTracker::new(),
             context: Arc::new(NodeContext { grant, layout }),
             journal,
             attempts: BTreeMap::new(),
@@ -338,7 +342,7 @@ impl NodeActor {
             tasks.map(|task| (directories::set_aside(&root.join(&task), &aside), task)).collect();
         let packs = Arc::clone(&self.packs);
         let (kept, node) = (self.host.kept_logs.clone(), self.context.grant.node_id.clone());
-        tokio::task::spawn_blocking(move || {
+        self.removals.spawn_blocking(move || {
             for (directory, task) in directories {
                 if let Err(error) = packs.erase(&task) {
                     tracing::warn!(node, task, %error, "could not delete a task's archived files; they stay until the node is removed");
@@ -379,7 +383,12 @@ impl NodeActor {
         self.journal = None;
         let directory = self.host.node_directory(&self.context.grant.node_id);
         let (kept, context) = (self.host.kept_logs.clone(), Arc::clone(&self.context));
+        let removals = self.removals.clone();
         let work = async move {
+            // Two removals of one tree would take the files from under each other.
+            removals.close();
+            removals.wait().await;
+
             if let Some(folder) = kept {
                 let keep = move || {
                     kept_logs::keep_node(&context.layout.root, &context.grant.node_id, &folder);
