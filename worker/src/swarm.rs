@@ -41,6 +41,16 @@ const FAILURES_MAX: usize = 64;
 /// How long the coordinator has to name sources.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
+/// The log target of the `debug` event that ends each download. Its fields are [`DownloadedBytes`].
+pub const DOWNLOAD_LOG_TARGET: &str = "lote_worker::downloads";
+
+/// How many bytes of a download came from which kind of source.
+#[derive(Debug, Default, serde::Deserialize)]
+pub struct DownloadedBytes {
+    pub from_workers: u64,
+    pub from_coordinator: u64,
+}
+
 /// This host's upload and download limits, in bytes per second.
 #[derive(Debug, Clone, Default)]
 pub struct Rates {
@@ -221,7 +231,7 @@ impl Turn<'_> {
             sources: VecDeque::new(),
             current: None,
             target: None,
-            have: 0,
+            downloaded: DownloadedBytes::default(),
             told: 0,
             failures: 0,
         };
@@ -229,6 +239,15 @@ impl Turn<'_> {
         download.ask(&Request::Want { content, length, have: 0, addresses }).await?;
         bring(&mut download).await.map_err(failed)?;
         drop(expecting);
+
+        let DownloadedBytes { from_workers, from_coordinator } = download.downloaded;
+        tracing::debug!(
+            target: DOWNLOAD_LOG_TARGET,
+            %content,
+            from_workers,
+            from_coordinator,
+            "downloaded a file"
+        );
         download.done().await;
         Ok(true)
     }
@@ -244,7 +263,7 @@ struct Download<'a> {
     sources: VecDeque<Source>,
     current: Option<(Source, Puller<Patient>)>,
     target: Option<Arc<Target>>,
-    have: u64,
+    downloaded: DownloadedBytes,
     /// The progress last reported to the coordinator.
     told: u64,
     failures: usize,
@@ -283,7 +302,11 @@ impl Download<'_> {
                 return Err(fetch::Error::Protocol);
             }
             let Some((source, puller)) = &mut self.current else { continue };
-            let (have, swarm) = (&mut self.have, self.swarm);
+            let swarm = self.swarm;
+            let have = match source {
+                Source::Host { .. } => &mut self.downloaded.from_workers,
+                Source::Coordinator => &mut self.downloaded.from_coordinator,
+            };
             let pulled = puller
                 .pull(&swarm.cache, &swarm.arriving, &swarm.rates.download, ids, &mut |bytes| *have += bytes)
                 .await;
@@ -348,10 +371,11 @@ impl Download<'_> {
 
     /// Reports progress to the coordinator, if enough has arrived since the last report.
     async fn tell(&mut self) {
-        let Some(plan) = self.plan.as_mut().filter(|_| self.have >= self.told + TELL_EVERY) else { return };
-        self.told = self.have;
+        let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
+        let Some(plan) = self.plan.as_mut().filter(|_| have >= self.told + TELL_EVERY) else { return };
+        self.told = have;
         let told = async {
-            data::send(plan, &Request::Progress { have: self.have }).await?;
+            data::send(plan, &Request::Progress { have }).await?;
             Ok::<_, StreamError>(plan.flush().await?)
         };
         if let Err(error) = told.await {

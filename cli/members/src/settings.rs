@@ -275,7 +275,8 @@ impl UpArguments {
 }
 
 impl UpSettings {
-    /// A cluster on any free ports, for the demo.
+    /// A cluster on any free ports. Only programs written for a release call this.
+    #[doc(hidden)]
     pub fn embedded(data_dir: &Path) -> UpSettings {
         UpSettings {
             data_dir: data_dir.to_owned(),

@@ -95,16 +95,17 @@ fn remove_abandoned(folder: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     for worker in fs::read_dir(folder.join("workers")).into_iter().flatten().flatten() {
-        end_keeper(&worker.path().join("keeper/lock"))?;
+        end_keeper(&worker.path())?;
     }
     Ok(remove_tree(folder)?)
 }
 
-/// Deletes the lock file of a keeper (task supervisor process), which makes the keeper end its tasks and exit. The keeper holds the lock
-/// until it exits.
-fn end_keeper(lock: &Path) -> anyhow::Result<()> {
-    let Ok(file) = OpenOptions::new().write(true).open(lock) else { return Ok(()) };
-    fs::remove_file(lock)?;
+/// Deletes the lock file of a worker's keeper, which makes the keeper end its tasks and exit. The
+/// keeper holds the lock until it exits.
+pub(crate) fn end_keeper(worker_data_dir: &Path) -> anyhow::Result<()> {
+    let lock = worker_data_dir.join("keeper/lock");
+    let Ok(file) = OpenOptions::new().write(true).open(&lock) else { return Ok(()) };
+    fs::remove_file(&lock)?;
     for _ in 0..LOOKS {
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(());

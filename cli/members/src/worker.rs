@@ -90,9 +90,9 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
     config.rates = Rates::of_mbit(settings.upload_mbit, settings.download_mbit);
     let grace = config.grace;
     let stop_within = config.longest_grace() + STOP_TIMEOUT;
-    let worker = Worker::start(config).await?;
-    // Listen for signals before announcing the start, because a script may send a signal at once.
+    // Listen for signals first, or an early one would leave the worker's sockets and keeper behind.
     let mut signals = signals.map_or_else(Signals::listen, Ok)?;
+    let worker = Worker::start(config).await?;
     println!("worker {} ({}) of cluster {} is up", facts.name, worker.peer(), facts.cluster_id);
     let how = signals.next().await;
     let stopped = async {

@@ -55,7 +55,7 @@ enum Command {
     Up(settings::UpArguments),
     /// Stop `lote up`, unless tasks are running. Its jobs are kept.
     Down(down::Arguments),
-    /// Run a whole workflow on a temporary cluster and check the result.
+    /// Run a whole workflow on a temporary cluster, kill its leader, and check the results.
     Demo(demo::Arguments),
     /// Set this machine up as part of a lab under systemd, or start your personal queue at boot.
     #[command(subcommand)]

@@ -1,0 +1,248 @@
+//! The six steps of the demo. Each task counts the words of one text, and a last task merges the
+//! counts.
+
+use super::cluster::{CORES_PER_WORKER, DemoCluster, WORKERS};
+use super::{application, words};
+use anyhow::{Context, bail, ensure};
+use lote_api::azure_pool;
+use lote_client::Client;
+use lote_coordinator::auth::blob::sas::{self, ContainerSas};
+use lote_shared::clock;
+use lote_shared::model::application::{APPLICATIONS, blob_name};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+const TEXT_COUNT: usize = 24;
+/// One task for each text, and the task that merges their counts.
+const TASK_COUNT: usize = TEXT_COUNT + 1;
+/// The leader is killed when this many tasks have completed.
+const TASKS_BEFORE_KILL: usize = 6;
+
+const TEXTS_CONTAINER: &str = "texts";
+const COUNTS_CONTAINER: &str = "counts";
+const MERGED_BLOB: &str = "merged.txt";
+const APPLICATION: &str = "wordcount";
+const APPLICATION_VERSION: &str = "1";
+const POOL: &str = "demo";
+const JOB: &str = "wordcount";
+const SIGNATURE_LIFETIME_MS: u64 = 3_600_000;
+
+/// The part of Azure's task counts that the demo reads.
+#[derive(Deserialize)]
+struct JobProgress {
+    completed: usize,
+    failed: usize,
+}
+
+pub async fn run(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
+    let client = cluster.client.clone();
+    let texts = words::parts(TEXT_COUNT);
+
+    println!("1. Upload the data");
+    upload_texts(&client, &texts).await?;
+
+    println!("2. Upload the application");
+    upload_application(&client).await?;
+
+    println!("3. Create a pool");
+    create_pool(&client).await?;
+
+    println!("4. Create a job");
+    create_job(&client).await?;
+
+    println!("5. Add tasks");
+    add_tasks(&client).await?;
+
+    println!("6. Monitor the job and fetch the results");
+    monitor_through_failover(cluster).await?;
+    check_results(&client, &texts).await?;
+
+    let downloaded = cluster.downloaded_bytes()?;
+    println!(
+        "    The workers got {} bytes from each other and {} from a coordinator.",
+        downloaded.from_workers, downloaded.from_coordinator
+    );
+    Ok(())
+}
+
+fn text_blob(number: usize) -> String {
+    format!("part-{number:02}.txt")
+}
+
+fn count_task_id(number: usize) -> String {
+    format!("count-{number:02}")
+}
+
+async fn upload_texts(client: &Client, texts: &[String]) -> anyhow::Result<()> {
+    client.create_container(TEXTS_CONTAINER).await?;
+    client.create_container(COUNTS_CONTAINER).await?;
+    for (number, text) in texts.iter().enumerate() {
+        client.put_blob(TEXTS_CONTAINER, &text_blob(number), text.clone().into_bytes()).await?;
+    }
+
+    println!("    {} texts are in the storage container `{TEXTS_CONTAINER}`.", texts.len());
+    Ok(())
+}
+
+async fn upload_application(client: &Client) -> anyhow::Result<()> {
+    let package = application::package()?;
+    let size_bytes = package.len();
+
+    let blob = blob_name(&APPLICATION.parse()?, &APPLICATION_VERSION.parse()?);
+    client.ensure_container(APPLICATIONS).await?;
+    client.put_blob(APPLICATIONS, &blob, package).await?;
+    let path = format!("/lote/applications/{APPLICATION}/versions/{APPLICATION_VERSION}");
+    client.post(&path, &json!({ "isDefault": true })).await?;
+
+    println!("    The package `{APPLICATION}` has {size_bytes} bytes.");
+    Ok(())
+}
+
+async fn create_pool(client: &Client) -> anyhow::Result<()> {
+    let mut pool = json!({
+        "id": POOL,
+        "virtualMachineConfiguration": azure_pool::machine(),
+        "targetDedicatedNodes": WORKERS,
+        "applicationPackageReferences": [{ "applicationId": APPLICATION }],
+    });
+    azure_pool::set_cores(&mut pool, CORES_PER_WORKER);
+    client.post("/pools", &pool).await?;
+
+    println!("    The pool `{POOL}` has a node on each worker, which installs the package.");
+    Ok(())
+}
+
+async fn create_job(client: &Client) -> anyhow::Result<()> {
+    let job = json!({ "id": JOB, "poolInfo": { "poolId": POOL }, "usesTaskDependencies": true });
+    client.post("/jobs", &job).await?;
+
+    println!("    The job `{JOB}` runs on that pool.");
+    Ok(())
+}
+
+async fn add_tasks(client: &Client) -> anyhow::Result<()> {
+    let mut tasks: Vec<Value> = (0..TEXT_COUNT).map(|number| count_task(client, number)).collect();
+    tasks.push(merge_task(client));
+
+    let path = format!("/jobs/{JOB}/addtaskcollection");
+    let answer = client.post(&path, &json!({ "value": tasks })).await?;
+    let answer: Value = serde_json::from_slice(&answer)?;
+    for result in answer["value"].as_array().context("the answer lists no tasks")? {
+        ensure!(result["status"] == "success", "a task was refused: {result}");
+    }
+
+    println!("    {TEXT_COUNT} tasks count the words of one text each, and one merges the counts.");
+    Ok(())
+}
+
+fn count_task(client: &Client, number: usize) -> Value {
+    let blob = text_blob(number);
+    let text_url = signed_url(client, TEXTS_CONTAINER, &format!("/{blob}"), "r");
+    json!({
+        "id": count_task_id(number),
+        "commandLine": command_line("count.sh"),
+        "resourceFiles": [{ "httpUrl": text_url, "filePath": "input.txt" }],
+        "outputFiles": [counts_upload(client, &blob)],
+    })
+}
+
+fn merge_task(client: &Client) -> Value {
+    let count_tasks: Vec<String> = (0..TEXT_COUNT).map(count_task_id).collect();
+    json!({
+        "id": "merge",
+        "commandLine": command_line("merge.sh"),
+        "dependsOn": { "taskIds": count_tasks },
+        "resourceFiles": [{
+            "storageContainerUrl": signed_url(client, COUNTS_CONTAINER, "", "rl"),
+            "blobPrefix": "part-",
+            "filePath": "parts",
+        }],
+        "outputFiles": [counts_upload(client, MERGED_BLOB)],
+    })
+}
+
+/// Runs a script of the package. The scripts need no right to execute, so /tmp may be `noexec`.
+fn command_line(script: &str) -> String {
+    format!(r#"/bin/sh -c '/bin/sh "$AZ_BATCH_APP_PACKAGE_{APPLICATION}/{script}"'"#)
+}
+
+/// The output file rule that stores a task's `counts.txt` as this blob.
+fn counts_upload(client: &Client, blob: &str) -> Value {
+    let container_url = signed_url(client, COUNTS_CONTAINER, "", "rcw");
+    json!({
+        "filePattern": "counts.txt",
+        "destination": { "container": { "containerUrl": container_url, "path": blob } },
+        "uploadOptions": { "uploadCondition": "tasksuccess" },
+    })
+}
+
+/// A URL with a shared access signature for the container. `path` is empty or starts with `/`.
+fn signed_url(client: &Client, container: &str, path: &str, permissions: &str) -> String {
+    let signature = sas::sign_container(&ContainerSas {
+        account: &client.account,
+        key: &client.identity(),
+        container,
+        permissions,
+        expiry: clock::wall().plus_ms(SIGNATURE_LIFETIME_MS),
+        protocol: None,
+    });
+    format!("{}/{container}{path}?{signature}", client.blob_endpoint)
+}
+
+async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Result<()> {
+    let progress = wait_for_tasks(cluster, TASKS_BEFORE_KILL).await?;
+    println!("    {} of {TASK_COUNT} tasks have succeeded so far.", progress.completed);
+
+    let killed = cluster.kill_leader().await?;
+    let killed_at = clock::monotonic();
+    println!("    Killing the leader, {killed}, with SIGKILL.");
+
+    let successor = cluster.leader().await?;
+    let election = clock::monotonic() - killed_at;
+    println!("    {successor} took over after {:.1} s.", election.as_secs_f64());
+
+    wait_for_tasks(cluster, TASK_COUNT).await?;
+    println!("    All {TASK_COUNT} tasks have succeeded.");
+    Ok(())
+}
+
+/// Waits until this many tasks have completed. A failed task ends the demo with its reason.
+async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, completed: usize) -> anyhow::Result<JobProgress> {
+    loop {
+        let answer = cluster.client.get_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
+        let progress = JobProgress::deserialize(&answer["taskCounts"])?;
+        if progress.failed > 0 {
+            bail!("a task failed: {}", first_failure(&cluster.client).await?);
+        }
+        if progress.completed >= completed {
+            return Ok(progress);
+        }
+        cluster.pause().await?;
+    }
+}
+
+async fn first_failure(client: &Client) -> anyhow::Result<String> {
+    let tasks = client.list(&format!("/jobs/{JOB}/tasks"), TASK_COUNT).await?;
+    let failed = tasks.iter().find(|task| task["executionInfo"]["result"] == "failure");
+    let failed = failed.context("the job counts a failed task, but lists none")?;
+    Ok(format!("{}: {}", failed["id"], failed["executionInfo"]))
+}
+
+/// Compares the result of every task with the same count made in this process.
+async fn check_results(client: &Client, texts: &[String]) -> anyhow::Result<()> {
+    for (number, text) in texts.iter().enumerate() {
+        check_counts(client, &text_blob(number), std::slice::from_ref(text)).await?;
+    }
+    check_counts(client, MERGED_BLOB, texts).await?;
+
+    let word_count: u64 = words::count(texts).values().sum();
+    println!("    The texts have {word_count} words; every count equals the local computation.");
+    Ok(())
+}
+
+async fn check_counts(client: &Client, blob: &str, texts: &[String]) -> anyhow::Result<()> {
+    let stored = client.get_blob(COUNTS_CONTAINER, blob).await?;
+    let counts = words::parse(&String::from_utf8_lossy(&stored))?;
+    ensure!(counts == words::count(texts), "the counts in `{blob}` differ from the local ones");
+    Ok(())
+}
