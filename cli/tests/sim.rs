@@ -29,3 +29,11 @@ fn what_makes_no_sense_starts_nothing() {
     assert_eq!((told.status.code(), told.stdout.len()), (Some(2), 0), "{told:?}");
     assert!(String::from_utf8_lossy(&told.stderr).contains("write it as PATH=VALUE"), "{told:?}");
 }
+
+#[test]
+fn the_scenarios_are_listed_without_the_simulator() {
+    let output = run(&["sim", "list"]);
+    assert!(output.status.success(), "{output:?}");
+    let list = String::from_utf8_lossy(&output.stdout);
+    assert!(list.lines().any(|line| line.starts_with("quiet") && line.contains("Nothing fails")));
+}

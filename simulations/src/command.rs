@@ -83,13 +83,7 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
         Sim::Bugs { seeds } => Ok(bugs(seeds)),
         Sim::Raft(what) => raft::main(&what),
         Sim::List => {
-            let comment = |text: &str| {
-                let lines = text.lines().map_while(|line| line.strip_prefix("# "));
-                lines.collect::<Vec<_>>().join(" ")
-            };
-            let rows: Vec<_> =
-                BUILT_IN.iter().map(|(name, text)| vec![(*name).to_owned(), comment(text)]).collect();
-            println!("{}", table(&["SCENARIO", "WHAT IT SHOWS"], &rows));
+            println!("{}", lote_terminal::scenarios::list());
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -11,6 +11,8 @@ use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+pub use lote_terminal::scenarios::BUILT_IN;
+
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the scenario cannot be read")]
@@ -471,35 +473,6 @@ fn set(table: &mut toml::Table, path: &str, value: toml::Value) -> Result<(), Er
     at.insert(name.to_owned(), value);
     Ok(())
 }
-
-/// The built-in scenarios, by name.
-pub const BUILT_IN: [(&str, &str); 25] = [
-    ("quiet", include_str!("../scenarios/quiet.toml")),
-    ("first-light", include_str!("../scenarios/first-light.toml")),
-    ("machines", include_str!("../scenarios/machines.toml")),
-    ("lending", include_str!("../scenarios/lending.toml")),
-    ("successors", include_str!("../scenarios/successors.toml")),
-    ("storm", include_str!("../scenarios/storm.toml")),
-    ("outages", include_str!("../scenarios/outages.toml")),
-    ("mixed-faults", include_str!("../scenarios/mixed-faults.toml")),
-    ("quorum", include_str!("../scenarios/quorum.toml")),
-    ("dependencies", include_str!("../scenarios/dependencies.toml")),
-    ("priorities", include_str!("../scenarios/priorities.toml")),
-    ("turns", include_str!("../scenarios/turns.toml")),
-    ("gangs", include_str!("../scenarios/gangs.toml")),
-    ("sawtooth", include_str!("../scenarios/sawtooth.toml")),
-    ("big-file", include_str!("../scenarios/big-file.toml")),
-    ("slow-log", include_str!("../scenarios/slow-log.toml")),
-    ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
-    ("leader-storm", include_str!("../scenarios/leader-storm.toml")),
-    ("reboots", include_str!("../scenarios/reboots.toml")),
-    ("shutdowns", include_str!("../scenarios/shutdowns.toml")),
-    ("half-vanish", include_str!("../scenarios/half-vanish.toml")),
-    ("slow-links", include_str!("../scenarios/slow-links.toml")),
-    ("preemption-waves", include_str!("../scenarios/preemption-waves.toml")),
-    ("one-million-tasks", include_str!("../scenarios/one-million-tasks.toml")),
-    ("ten-thousand-nodes", include_str!("../scenarios/ten-thousand-nodes.toml")),
-];
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,5 @@
 //! `lote sim`: starts the simulator, a separate program next to `lote`. Few users need it and it takes minutes to compile, so a source
-//! build compiles it on first use. Replaying a job log needs only the scheduler, so `lote` does that itself.
+//! build compiles it on first use. `lote` itself lists the scenarios, and replays job logs, which needs only the scheduler.
 
 mod log;
 mod page;
@@ -19,6 +19,10 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
     match command {
         Sim::Replay { what, log, what_if, seed: None, .. } => {
             replay::main(Path::new(&what.scenario), &log, &what_if)
+        }
+        Sim::List => {
+            println!("{}", lote_terminal::scenarios::list());
+            Ok(ExitCode::SUCCESS)
         }
         _ => become_simulator(),
     }

@@ -1,0 +1,49 @@
+//! The simulator's built-in scenarios. They are here so that `lote sim list` needs no simulator.
+
+use crate::output::table;
+
+macro_rules! scenarios {
+    ($($name:literal,)*) => {
+        [$(($name, include_str!(concat!("../../../simulations/scenarios/", $name, ".toml"))),)*]
+    };
+}
+
+/// The name and the TOML text of each scenario.
+pub const BUILT_IN: [(&str, &str); 25] = scenarios![
+    "quiet",
+    "first-light",
+    "machines",
+    "lending",
+    "successors",
+    "storm",
+    "outages",
+    "mixed-faults",
+    "quorum",
+    "dependencies",
+    "priorities",
+    "turns",
+    "gangs",
+    "sawtooth",
+    "big-file",
+    "slow-log",
+    "rolling-restart",
+    "leader-storm",
+    "reboots",
+    "shutdowns",
+    "half-vanish",
+    "slow-links",
+    "preemption-waves",
+    "one-million-tasks",
+    "ten-thousand-nodes",
+];
+
+/// The table that `lote sim list` prints.
+pub fn list() -> String {
+    let rows = BUILT_IN.map(|(name, text)| vec![name.to_owned(), opening_comment(text)]);
+    table(&["SCENARIO", "WHAT IT SHOWS"], &rows)
+}
+
+fn opening_comment(toml: &str) -> String {
+    let lines: Vec<&str> = toml.lines().map_while(|line| line.strip_prefix("# ")).collect();
+    lines.join(" ")
+}
