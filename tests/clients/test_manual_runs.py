@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import os
 import re
 import shlex
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from lote_cluster import Cluster, binary, free_ports, wait_for
-from manual import lab_set_up, lines_of
+from manual import PROJECT, lab_set_up, lines_of
 from member_processes import Members, voters
 from transcript import follow
 
@@ -22,7 +23,8 @@ pytestmark = pytest.mark.once
 CARGO = """#!/bin/sh
 case "$*" in
 "run --release -- "*) shift 3; exec "{lote}" "$@";;
-"install --path cli --locked") exec cp "{lote}" "$HOME/.cargo/bin/lote";;
+"install --path cli --locked") exec ln -s "{lote}" "$HOME/.cargo/bin/lote";;
+"build --quiet --package lote-simulations "*) exit 0;;
 esac
 echo "no newcomer is told to run: cargo $*" >&2
 exit 1
@@ -68,6 +70,25 @@ def person(tmp_path, gate):
         cluster.remove()
 
 
+def try_the_other_interfaces(clone: Path, variables: dict[str, str]) -> None:
+    """The tests' own virtualenv has the packages that the README's first line installs."""
+    (clone / "deploy").symlink_to(PROJECT / "deploy")
+    virtualenv = {
+        "PATH": f"{Path(sys.executable).parent}:{variables['PATH']}",
+        "PYTHONPATH": str(PROJECT / "deploy/python"),
+        "PYTHONDONTWRITEBYTECODE": "1",
+    }
+    type_in = shell(clone, variables | virtualenv)
+    install, azure, sbatch, python, simulation = lines_of("README.md", "lote sim run")
+
+    assert f"azure-batch=={importlib.metadata.version('azure-batch')} " in install
+    assert type_in(azure) == "fruit: apple pear\ncolours: blue red\n"
+    type_in(sbatch)
+    assert (clone / "hello.out").read_text() == "hello\n"
+    assert type_in(python) == "1 2\n"
+    assert "leader-storm" in type_in(simulation)
+
+
 def test_the_first_screen(tmp_path):
     """In the terminal of a user who has Rust and a clone, and has never had Lote."""
     programs, clone = tmp_path / "home/.cargo/bin", tmp_path / "clone"
@@ -79,7 +100,8 @@ def test_the_first_screen(tmp_path):
     path = f"{programs}:/usr/local/bin:/usr/bin:/bin"
     fresh = {"HOME": str(tmp_path / "home"), "PATH": path, "LANG": "C.UTF-8"}
     first = shell(clone, fresh)
-    install, demo, _ = lines_of("README.md", "cargo install")
+    demo, _ = lines_of("README.md", "-- demo")
+    (install,) = re.findall(r"`(cargo install .*?)`", (PROJECT / "README.md").read_text())
     up, submit, queue = lines_of("README.md", "lote up --detach")
     assert up.startswith(*lines_of("docs/getting-started.md", "lote up"))
     assert "every count equals the local computation" in first(demo)
@@ -91,6 +113,7 @@ def test_the_first_screen(tmp_path):
         first(submit)
         wait_for("the job's end", lambda: "done" in first(queue))
         follow("README.md", first)
+        try_the_other_interfaces(clone, fresh)
         follow("docs/getting-started.md", first)
         _, planned, _, changed, _ = [first(line) for line in lines_of("docs/starting.md", "schedule create")]
         assert "nightly" in planned and "1d" in planned and "its next job in" in changed, planned + changed
