@@ -73,6 +73,7 @@ def report_of(folder: Path, tests: str, *arguments: str, **variables: str) -> di
 def test_only_a_race_gets_a_second_try(tmp_path, arguments):
     assert report_of(tmp_path, FAILURES, *arguments) == {
         "is_complete": True,
+        "passed": 1,
         "failed": {
             "test_it.py::test_race[a@b]": None,
             "test_it.py::test_loss": "it broke a promise",
@@ -90,7 +91,8 @@ def test_tests_that_never_ran_are_not_forgotten(tmp_path):
 
 def test_no_variable_and_no_home_is_inherited(tmp_path):
     callers = {"LOTE_DATA_DIR": "/x", "AZURE_BATCH_ENDPOINT": "x", "LOTE_SEED": "7", "HOME": "/the/callers/home"}
-    assert report_of(tmp_path, VARIABLES, **callers) == {"is_complete": True, "failed": {}, "skipped": {}}
+    report = report_of(tmp_path, VARIABLES, **callers)
+    assert report == {"is_complete": True, "passed": 2, "failed": {}, "skipped": {}}
 
 
 def test_a_gate_holds_until_it_opens(gate, second_gate):

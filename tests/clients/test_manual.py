@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import subprocess
 from pathlib import Path
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.once
 COMMAND = re.compile(r"`(lote [a-z][^`]*)`|^(lote [a-z].*)$", re.MULTILINE)
 
 
+@functools.cache
 def help_of(command: str) -> str:
     called = [str(binary()), *command.split(), "--help"]
     done = subprocess.run(called, capture_output=True, text=True, timeout=20, check=False)
@@ -30,10 +32,10 @@ def test_every_command_with_its_options():
         assert words, line
         named = words[1].split()
         command = " ".join(named[:2])
-        helps.setdefault(command, help_of(command))
+        helps[command] = help_of(command)
         if "\nCommands:\n" in helps[command] and len(named) > 2:
             command = " ".join(named[:3])
-            helps.setdefault(command, help_of(command))
+            helps[command] = help_of(command)
         for option in re.findall(r"(?<= )--[a-z][a-z-]*", own):
             assert option in helps[command], f"`{line}`: {command} has no {option}"
     assert len(helps) > 20

@@ -54,6 +54,7 @@ class Recorder:
         self.failed: dict[str, str | None] = {}
         #: How many tests were skipped, by reason.
         self.skipped: Counter[str] = Counter()
+        self.passed = 0
         self.finished = 0
 
     def pytest_runtest_logreport(self, report):
@@ -62,6 +63,7 @@ class Recorder:
             self.failed[test] = self.failed.get(test) or getattr(report, "final", None)
         elif report.skipped and not hasattr(report, "wasxfail"):
             self.skipped[report.longrepr[2].removeprefix("Skipped: ")] += 1
+        self.passed += report.passed and report.when == "call"
         # xdist makes up the phase of a test whose process crashed.
         self.finished += report.when not in ("setup", "call")
 
@@ -71,7 +73,8 @@ class Recorder:
 
     def pytest_sessionfinish(self, session):
         is_complete = self.finished >= session.testscollected
-        self.path.write_text(json.dumps({"is_complete": is_complete, "failed": self.failed, "skipped": self.skipped}))
+        report = {"is_complete": is_complete, "passed": self.passed, "failed": self.failed, "skipped": self.skipped}
+        self.path.write_text(json.dumps(report))
 
 
 def _without_group(test: str) -> str:

@@ -171,8 +171,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn more_than_fits_is_refused_before_it_is_written() {
-        let Some(disk) = SmallDisk::mount(32 * 1024) else { return };
+        let disk = SmallDisk::mount(32 * 1024);
         let folder = std::fs::File::open(disk.path()).unwrap();
         assert!(ask(&folder, 20 * MIB).is_ok());
         let refused = ask(&folder, 30 * MIB).unwrap_err();

@@ -401,10 +401,8 @@ const CONTAINED: &str = r#"
 "#;
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_keeper_in_a_container_knows_whose_processes_are() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let mut config = config(directory.path());
     let contained = ["unshare", "--mount", "sh", "-c", CONTAINED].map(Into::into);
@@ -575,8 +573,9 @@ async fn a_deep_directory_is_no_obstacle_for_the_socket() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_loses_no_exit() {
-    let Some(disk) = small_disk::SmallDisk::mount(256) else { return };
+    let disk = small_disk::SmallDisk::mount(256);
     let mut bench = Bench::on(config(disk.path())).await;
     let log = disk.path().join("keeper/keeper.log");
     disk.fill(0);

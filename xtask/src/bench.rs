@@ -168,7 +168,7 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
         return simulate(steps, &lote, more);
     }
     if let Bench::Traces = bench {
-        if steps.run("debug build of lote", || workspace::build_lote(&[])) {
+        if steps.run("debug build of lote", workspace::build_lote) {
             for arguments in TRACED {
                 steps.run(&format!("lote sim {}", arguments.join(" ")), || compare_traces(&lote, arguments));
             }
@@ -178,7 +178,7 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
     if matches!(bench, Bench::Leader | Bench::Ended | Bench::Console)
         && !steps.run("the hosts of the bench", || {
             // Selecting the programs too keeps the features of the dependencies, so cargo reuses their build.
-            let hosts = ["--package", "lote-tests", "--bin", "lote-bench-hosts"];
+            let hosts = ["--package", "lote-tests", "--example", "lote-bench-hosts"];
             workspace::run(
                 cargo()
                     .args(["build", "--profile", profile, "--quiet"])
@@ -221,7 +221,7 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
             .arg(root().join("tests/bench").join(script))
             .args(more)
             .env("LOTE_BIN", &lote)
-            .env("LOTE_BENCH_HOSTS", target().join(profile).join("lote-bench-hosts"))
+            .env("LOTE_BENCH_HOSTS", target().join(profile).join("examples/lote-bench-hosts"))
             .env("PYTHONPATH", modules)
             .env("PYTHONDONTWRITEBYTECODE", "1");
         workspace::run(&mut command)

@@ -4,9 +4,10 @@
 //! environment is reused until that file or the Python version changes.
 
 use crate::pytest::Pytest;
+use crate::selection::{LONG_CLIENT_TESTS, NEWEST_SDK_TESTS, SHORT_CLIENT_TESTS};
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
-use crate::{conformance, gate, package};
+use crate::{conformance, package};
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
     let selection = [format!("--ignore={REAL_LAB}")];
     for generation in [OLDEST, NEWEST] {
         match more {
-            [] => run_for_conformance(steps, generation, others, selection.to_vec()),
+            [] => run_for_conformance(steps, generation, generation, others, selection.to_vec()),
             _ => run_some(steps, generation, others, &selection, more),
         }
     }
@@ -49,33 +50,41 @@ pub fn real_lab(steps: &mut Steps, more: &[String]) {
     }
 }
 
-/// Runs the tests that belong to the gate, the short suite that every change must pass.
-pub fn gate(steps: &mut Steps) {
-    let others = Others::of_the_gate(steps);
-    let long = gate::LONG_CLIENT_TESTS.iter().map(|test| format!("--deselect={test}"));
-    run_for_conformance(steps, OLDEST, &others, long.collect());
-    run_for_conformance(steps, NEWEST, &others, gate::NEWEST_SDK_TESTS.map(str::to_owned).into());
+/// Runs the tests of the short suite.
+pub fn short(steps: &mut Steps) {
+    let tests = SHORT_CLIENT_TESTS.iter().map(|test| (*test).to_owned());
+    run_for_conformance(steps, OLDEST, "short", &Others::default(), tests.collect());
 }
 
-/// Runs only the tests of the documented workflow and of `lote`'s commands.
-pub fn quick(steps: &mut Steps) {
-    let tests = [WORKFLOW, "test_job_command.py", "test_fresh_cluster.py"].map(str::to_owned);
-    run_some(steps, OLDEST, &Others::default(), &tests, &[]);
+/// Runs the tests that CI adds to the short suite.
+pub fn rest_of_ci(steps: &mut Steps) {
+    let others = Others::quick_to_install(steps);
+    let left_out = SHORT_CLIENT_TESTS.iter().chain(LONG_CLIENT_TESTS);
+    let deselections = left_out.map(|test| format!("--deselect={test}"));
+    run_for_conformance(steps, OLDEST, OLDEST, &others, deselections.collect());
+
+    let tests = NEWEST_SDK_TESTS.iter().map(|test| (*test).to_owned());
+    run_for_conformance(steps, NEWEST, NEWEST, &others, tests.collect());
 }
 
 fn run_some(steps: &mut Steps, generation: &str, others: &Others, files: &[String], more: &[String]) {
     if let Some(pytest) = pytest(steps, generation, others) {
-        pytest.more(more).run(steps, &format!("clients with {generation}"), files);
+        pytest.more(more).run(steps, &format!("clients ({generation})"), files);
     }
 }
 
-/// Runs tests in parallel, and keeps their results for the conformance page.
-fn run_for_conformance(steps: &mut Steps, generation: &str, others: &Others, mut selection: Vec<String>) {
+/// Runs tests in parallel, and keeps their results for the conformance page under this `label`.
+fn run_for_conformance(
+    steps: &mut Steps,
+    generation: &str,
+    label: &str,
+    others: &Others,
+    mut selection: Vec<String>,
+) {
     let Some(pytest) = pytest(steps, generation, others) else { return };
-    let run = format!("clients-{generation}");
+    let run = format!("clients-{label}");
     selection.push(format!("--junitxml={}", conformance::results(&run).display()));
-    let second_tries =
-        pytest.side_by_side("loadgroup").run(steps, &format!("clients with {generation}"), &selection);
+    let second_tries = pytest.side_by_side("loadgroup").run(steps, &format!("clients ({label})"), &selection);
     if let Err(error) = conformance::keep_second_tries(&run, &second_tries) {
         steps.run("results for the conformance page", || Err(error));
     }
@@ -153,7 +162,7 @@ pub struct Others {
 
 impl Others {
     /// Prepares only the tools that are quick to install.
-    fn of_the_gate(steps: &mut Steps) -> Others {
+    fn quick_to_install(steps: &mut Steps) -> Others {
         if !(is_here("npm") && has_node()) {
             steps.note(
                 "the tests with the JavaScript package were NOT RUN: there is no npm with Node.js 20 or newer",
@@ -165,7 +174,7 @@ impl Others {
 
     /// Prepares all tools that the tests selected by `more` may need.
     pub fn all(steps: &mut Steps, more: &[String]) -> Others {
-        let javascript = Others::of_the_gate(steps).javascript;
+        let javascript = Others::quick_to_install(steps).javascript;
         if !is_here("rclone") {
             steps.note("the tests with rclone were NOT RUN: there is no rclone (Debian: rclone)");
         }

@@ -1,16 +1,32 @@
 //! Runs the tests of `tests/cluster`, which inject faults between hosts made of network namespaces.
 //!
-//! The tests need root, `ip` and `tc`. They detect missing prerequisites themselves, and leave a note for the summary.
+//! The tests need root, `ip` and `tc`. Without those they are skipped.
 
 use crate::clients;
 use crate::pytest::Pytest;
 use crate::steps::Steps;
 use crate::workspace::root;
 
-/// Runs the tests one at a time, because they measure how soon a lost host is noticed. An empty `tests` selects all tests; `more` goes to
-/// pytest.
-pub fn run(steps: &mut Steps, tests: &[String], more: &[String]) {
-    if let Some(python) = clients::python(steps, clients::OLDEST) {
-        Pytest::new(python, root().join("tests/cluster")).more(more).run(steps, "cluster", tests);
+/// Runs the tests one at a time, because some measure how soon a lost host is noticed. An empty
+/// `tests` selects all tests; `more` goes to pytest.
+pub fn run_alone(steps: &mut Steps, tests: &[&str], more: &[String]) {
+    if let Some(pytest) = pytest(steps) {
+        pytest.more(more).run(steps, "cluster", &owned(tests));
     }
+}
+
+/// Runs several files at a time. Each test has its own namespaces, so they share only the cores.
+pub fn run_side_by_side(steps: &mut Steps, tests: &[&str]) {
+    if let Some(pytest) = pytest(steps) {
+        pytest.side_by_side("loadfile").run(steps, "cluster, side by side", &owned(tests));
+    }
+}
+
+fn pytest(steps: &mut Steps) -> Option<Pytest> {
+    let python = clients::python(steps, clients::OLDEST)?;
+    Some(Pytest::new(python, root().join("tests/cluster")))
+}
+
+fn owned(tests: &[&str]) -> Vec<String> {
+    tests.iter().map(|test| (*test).to_owned()).collect()
 }

@@ -23,6 +23,8 @@ const SCENARIOS: &str = include_str!("../scenarios.txt");
 
 /// The test runs from whose results the page is generated.
 const RUNS: [&str; 3] = ["unit", "clients-py14", "clients-py16"];
+/// The client tests of the short suite. The long run has them among those of `clients-py14`.
+const SHORT_RUN: &str = "clients-short";
 
 /// The path of a test run's results.
 pub fn results(run: &str) -> PathBuf {
@@ -47,6 +49,15 @@ pub fn keep_second_tries(run: &str, tests: &[String]) -> Result<()> {
     keep(&results(run).with_extension("second-tries"), &tests.join("\n"))
 }
 
+/// Deletes the results of earlier runs, which may be of other code.
+pub fn forget_results() -> Result<()> {
+    let folder = target().join("conformance");
+    if folder.exists() {
+        fs::remove_dir_all(&folder).with_context(|| format!("could not remove {}", folder.display()))?;
+    }
+    Ok(())
+}
+
 /// Regenerates the conformance page.
 pub fn write() -> Result<()> {
     let page = root().join(PAGE);
@@ -64,10 +75,11 @@ pub fn check() -> Result<()> {
 
 fn page_of_results() -> Result<String> {
     let mut seen: BTreeMap<String, BTreeMap<String, bool>> = BTreeMap::new();
-    for run in RUNS {
+    let short_run = results(SHORT_RUN).exists().then_some(SHORT_RUN);
+    for run in RUNS.into_iter().chain(short_run) {
         let file = results(run);
         let text = fs::read_to_string(&file)
-            .with_context(|| format!("there are no results of `{run}`: run `cargo xtask test` first"))?;
+            .with_context(|| format!("there are no results of `{run}`: run `cargo xtask test ci` first"))?;
         let second_tries = fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
         for (name, passed) in test_cases(&text) {
             let passed = passed || second_tries.lines().any(|test| bare_name(test) == name);
@@ -127,7 +139,7 @@ fn rows(name: &str) -> BTreeSet<String> {
 fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
     let mut page = String::from(
         "# Conformance\n\nWhich scenarios of the [rules](../reference/behaviour/) are seen by which tests. Written by `cargo xtask \
-         conformance` from the results of\n`cargo xtask test`, which fails if this page says something else. A name \
+         conformance` from the results of\n`cargo xtask test ci`, which fails if this page says something else. A name \
          that begins with `test_` is a test with the real Azure\nclients against real processes; the others drive the \
          state machine and the dispatcher.\n",
     );

@@ -8,12 +8,14 @@ mod clients;
 mod cluster;
 mod conformance;
 mod dist;
-mod gate;
 mod isolation;
 mod package;
+mod prerequisites;
 mod pytest;
 mod released;
+mod selection;
 mod site;
+mod sources;
 mod steps;
 mod suites;
 mod tidy;
@@ -38,7 +40,7 @@ struct Arguments {
 enum Task {
     /// Runs the tests.
     Test {
-        #[arg(value_enum, default_value = "gate")]
+        #[arg(value_enum, default_value = "short")]
         suite: Suite,
         /// Handed on to the test runner: `cargo xtask test clients -- -k blob`.
         #[arg(last = true)]
@@ -70,7 +72,7 @@ enum Task {
     Docs,
     /// Makes a website of the manual in target/site/book; needs mdbook.
     Site,
-    /// Writes docs/development/conformance.md from the results of the last `test`.
+    /// Writes docs/development/conformance.md from the results of the last `test ci`.
     Conformance,
     /// Checks format, lints and house rules; writes nothing.
     Verify,

@@ -19,8 +19,6 @@ use std::process::Command;
 const FAILED: i32 = 1;
 /// pytest's exit code when it ran nothing.
 const NO_TESTS: i32 = 5;
-/// The exit code of `tests/cluster/conftest.py` on a machine that cannot run its tests.
-const NOT_HERE: i32 = 77;
 
 /// With more failures than this in one run, flakiness is unlikely and no test is retried.
 const SECOND_TRIES_MAX: usize = 5;
@@ -43,6 +41,8 @@ pub struct Pytest {
 struct Report {
     /// Whether every test that was selected has run.
     is_complete: bool,
+    /// How many tests passed. The harness of a release does not count them.
+    passed: Option<u32>,
     /// Each failed test, with the reason if it gets no second try.
     failed: BTreeMap<String, Option<String>>,
     /// How many tests were skipped, by reason.
@@ -75,9 +75,13 @@ impl Pytest {
 
     /// Runs the tests that `selection` chooses, as one step. Returns the tests that passed only on a retry.
     pub fn run(&self, steps: &mut Steps, name: &str, selection: &[String]) -> Vec<String> {
-        let (mut notes, mut passed) = (Vec::new(), Vec::new());
+        let mut notes = Vec::new();
+        let mut passed = Vec::new();
+        let mut ran_nothing = false;
         steps.run(name, || {
             let report = self.first_try(selection, &mut notes)?;
+            ran_nothing = report.passed == Some(0) && report.failed.is_empty();
+
             let mut failed = Vec::new();
             for test in report.second_tries()? {
                 println!("\n--- second try: {test}");
@@ -88,6 +92,10 @@ impl Pytest {
             ensure!(failed.is_empty(), "these tests failed twice: {}", failed.join(", "));
             Ok(())
         });
+
+        if ran_nothing {
+            steps.mark_last_as_skipped();
+        }
         notes.into_iter().for_each(|note| steps.note(format!("{name}: {note}")));
         passed
     }
@@ -102,7 +110,7 @@ impl Pytest {
         notes.extend(fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned));
         notes.extend(report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")));
         match code {
-            0 | NOT_HERE => {}
+            0 => {}
             FAILED if !report.failed.is_empty() => {}
             NO_TESTS if !self.more.is_empty() => notes.push("the selection matches no test".to_owned()),
             code => bail!("pytest ended with {code}"),

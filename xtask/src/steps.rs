@@ -15,7 +15,15 @@ pub struct Steps {
 struct Step {
     name: String,
     took: Duration,
-    passed: bool,
+    outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Passed,
+    /// The step found nothing wrong, but this machine could run none of its tests.
+    Skipped,
+    Failed,
 }
 
 impl Steps {
@@ -28,13 +36,29 @@ impl Steps {
     pub fn make<T>(&mut self, name: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
         println!("\n=== {name}");
         let begun = clock();
-        let outcome = step();
+        let result = step();
         let took = clock() - begun;
-        if let Err(error) = &outcome {
-            println!("=== {name} FAILED: {error:#}");
+
+        let outcome = match &result {
+            Ok(_) => Outcome::Passed,
+            Err(error) => {
+                println!("=== {name} FAILED: {error:#}");
+                Outcome::Failed
+            }
+        };
+        self.done.push(Step { name: name.to_owned(), took, outcome });
+        result.ok()
+    }
+
+    /// Records that the last step skipped all of its tests, so that it does not count as passed.
+    pub fn mark_last_as_skipped(&mut self) {
+        if let Some(step) = self.done.last_mut().filter(|step| step.outcome == Outcome::Passed) {
+            step.outcome = Outcome::Skipped;
         }
-        self.done.push(Step { name: name.to_owned(), took, passed: outcome.is_ok() });
-        outcome.ok()
+    }
+
+    fn count(&self, outcome: Outcome) -> usize {
+        self.done.iter().filter(|step| step.outcome == outcome).count()
     }
 
     /// Adds a note to the final summary.
@@ -46,17 +70,23 @@ impl Steps {
     pub fn finish(self) -> ExitCode {
         println!();
         for step in &self.done {
-            let outcome = if step.passed { "passed" } else { "FAILED" };
-            println!("{outcome} {:>7.1} s  {}", step.took.as_secs_f64(), step.name);
+            let outcome = match step.outcome {
+                Outcome::Passed => "passed",
+                Outcome::Skipped => "skipped",
+                Outcome::Failed => "FAILED",
+            };
+            println!("{outcome:<7} {:>7.1} s  {}", step.took.as_secs_f64(), step.name);
         }
         for note in &self.notes {
             println!("note: {note}");
         }
-        let passed = self.done.iter().filter(|step| step.passed).count();
-        let failed = self.done.len() - passed;
+
+        let passed = self.count(Outcome::Passed);
+        let skipped = self.count(Outcome::Skipped);
+        let failed = self.count(Outcome::Failed);
         let took: Duration = self.done.iter().map(|step| step.took).sum();
         println!("all steps took {:.0} s", took.as_secs_f64());
-        println!("steps: {passed} passed, {failed} failed");
+        println!("steps: {passed} passed, {skipped} skipped, {failed} failed");
         if failed == 0 && passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
@@ -86,5 +116,17 @@ mod tests {
         assert_ne!(outcome(&[true, false, true]), success);
         assert_ne!(outcome(&[false]), success);
         assert_ne!(outcome(&[]), success);
+    }
+
+    #[test]
+    fn a_skipped_step_has_not_passed_and_hides_no_failure() {
+        let mut steps = Steps::default();
+        steps.run("without root", || Ok(()));
+        steps.mark_last_as_skipped();
+        steps.run("broken", || anyhow::bail!("it did not"));
+        steps.mark_last_as_skipped();
+
+        let counts = [Outcome::Passed, Outcome::Skipped, Outcome::Failed].map(|it| steps.count(it));
+        assert_eq!(counts, [0, 1, 1]);
     }
 }

@@ -2,17 +2,19 @@
 
 use crate::clients::{self, Others};
 use crate::steps::Steps;
-use crate::unit::{self, Crates};
-use crate::{cluster, conformance, gate, released, workspace};
+use crate::unit::{self, UnitTests};
+use crate::{cluster, conformance, released, selection, workspace};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Suite {
-    /// What every change has to pass: some tests of every kind.
-    Gate,
+    /// Unit tests, the simulator, and one end-to-end test of each main feature.
+    Short,
+    /// What every change has to pass: `short`, then `rest-of-ci`.
+    Ci,
+    /// The tests that `ci` adds to `short`, which has to have run before.
+    RestOfCi,
     /// The long run: every test.
     All,
-    /// Unit tests, and the workflow with real clients.
-    Quick,
     /// Unit tests of every crate, and house rules.
     Unit,
     /// The simulator's runs.
@@ -29,29 +31,38 @@ pub enum Suite {
 
 /// Runs a suite; `more` goes to its test runners.
 pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
-    if matches!(suite, Suite::Gate | Suite::Quick) && !more.is_empty() {
+    if matches!(suite, Suite::Short | Suite::Ci | Suite::RestOfCi) && !more.is_empty() {
         let hint = format!("cargo xtask test clients -- {}", more.join(" "));
         steps.run("arguments", || {
             anyhow::bail!("arguments after `--` need one kind of tests, as in `{hint}`")
         });
         return;
     }
-    if !steps.run("build of lote", || workspace::build_lote(&[])) {
+
+    let is_built = if matches!(suite, Suite::Short | Suite::Ci | Suite::All) {
+        steps.run("build of lote and the tests", || {
+            conformance::forget_results()?;
+            workspace::build_lote_and_tests()
+        })
+    } else {
+        steps.run("build of lote", workspace::build_lote)
+    };
+    if !is_built {
         return;
     }
+
     match suite {
-        Suite::Gate => {
-            unit::run_without(steps, Crates::All, gate::LONG_UNIT_TESTS, &[]);
-            clients::gate(steps);
-            cluster::run(steps, &gate::CLUSTER_TESTS.map(str::to_owned), &[]);
-            released::folders(steps);
-            check_conformance(steps);
+        Suite::Short => short(steps),
+        Suite::Ci => {
+            short(steps);
+            rest_of_ci(steps);
         }
+        Suite::RestOfCi => rest_of_ci(steps),
         Suite::All => {
-            unit::run(steps, Crates::All, more);
+            unit::run(steps, UnitTests::All, more);
             let others = Others::all(steps, more);
             clients::run(steps, &others, more);
-            cluster::run(steps, &[], more);
+            cluster::run_alone(steps, &[], more);
             released::folders(steps);
             released::client_tests(steps, &others, more);
             clients::real_lab(steps, more);
@@ -59,17 +70,13 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
                 check_conformance(steps);
             }
         }
-        Suite::Quick => {
-            unit::run(steps, Crates::Others, &[]);
-            clients::quick(steps);
-        }
-        Suite::Unit => unit::run(steps, Crates::Others, more),
-        Suite::Sim => unit::run(steps, Crates::Simulator, more),
+        Suite::Unit => unit::run(steps, UnitTests::WithoutSimulator, more),
+        Suite::Sim => unit::run(steps, UnitTests::Simulator, more),
         Suite::Clients => {
             let others = Others::all(steps, more);
             clients::run(steps, &others, more);
         }
-        Suite::Cluster => cluster::run(steps, &[], more),
+        Suite::Cluster => cluster::run_alone(steps, &[], more),
         Suite::Lab => clients::real_lab(steps, more),
         Suite::Released => {
             released::folders(steps);
@@ -77,6 +84,21 @@ pub fn run(steps: &mut Steps, suite: Suite, more: &[String]) {
             released::client_tests(steps, &others, more);
         }
     }
+}
+
+fn short(steps: &mut Steps) {
+    unit::run(steps, UnitTests::Short, &[]);
+    clients::short(steps);
+    cluster::run_alone(steps, selection::SHORT_CLUSTER_TESTS, &[]);
+}
+
+fn rest_of_ci(steps: &mut Steps) {
+    unit::run(steps, UnitTests::RestOfCi, &[]);
+    clients::rest_of_ci(steps);
+    cluster::run_side_by_side(steps, selection::CI_CLUSTER_TESTS);
+    cluster::run_alone(steps, selection::CI_CLUSTER_TESTS_ALONE, &[]);
+    released::folders(steps);
+    check_conformance(steps);
 }
 
 fn check_conformance(steps: &mut Steps) {

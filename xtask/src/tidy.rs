@@ -6,11 +6,10 @@
 mod manual;
 mod races;
 
-use crate::workspace::root;
-use anyhow::{Context, Result, bail};
+use crate::prerequisites::Prerequisite;
+use crate::sources::{File, tree};
+use anyhow::{Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::process::Command;
 
 /// Maximum number of lines in a Rust file. A longer file is too much for a reader to keep in mind.
 const LINES_MAX: usize = 700;
@@ -48,14 +47,6 @@ const DOORS: [&str; 12] = [
     ".await",
 ];
 
-/// One file of the tree.
-#[derive(Debug)]
-struct File {
-    /// Relative to the repository root, with `/` as the separator.
-    path: String,
-    text: String,
-}
-
 /// Runs all rules; prints every complaint and fails if there are any.
 pub fn check() -> Result<()> {
     let files = tree()?;
@@ -85,27 +76,6 @@ pub fn check() -> Result<()> {
     bail!("{} complaints", complaints.len());
 }
 
-/// Every text file that git tracks or would add.
-fn tree() -> Result<Vec<File>> {
-    let output = Command::new("git")
-        .current_dir(root())
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        .output()
-        .context("could not start git")?;
-    if !output.status.success() {
-        bail!("git ls-files: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    let mut files = Vec::new();
-    for path in output.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty()) {
-        let path = String::from_utf8_lossy(path).into_owned();
-        // Skip files that cannot be read as text: images, and files that were just deleted.
-        if let Ok(text) = fs::read_to_string(root().join(&path)) {
-            files.push(File { path, text });
-        }
-    }
-    Ok(files)
-}
-
 fn rust(files: &[File]) -> impl Iterator<Item = &File> {
     files.iter().filter(|file| file.path.ends_with(".rs"))
 }
@@ -129,6 +99,9 @@ fn left_overs(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in rust(files) {
         for (index, line) in file.text.lines().enumerate() {
+            if Prerequisite::of_attribute(line).is_some() {
+                continue;
+            }
             for word in LEFT_OVERS.iter().filter(|word| line.contains(**word)) {
                 complaints.push(format!("{}:{}: `{word}` is left", file.path, index + 1));
             }

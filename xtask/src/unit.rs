@@ -1,74 +1,117 @@
 //! Runs the Rust tests of every crate, including the simulator. Failed tests are not retried.
 
+use crate::selection::{CI_UNIT_TESTS, LONG_UNIT_TESTS};
 use crate::steps::Steps;
-use crate::workspace::{self, cargo, cores, has_cargo_command};
-use crate::{conformance, isolation};
+use crate::workspace::{self, TEST_PROGRAMS, cargo, cores, has_cargo_command};
+use crate::{conformance, isolation, prerequisites};
 use anyhow::Result;
 
 const SIMULATOR: &str = "lote-simulations";
 
-/// Selects the crates whose tests run.
+/// Selects the Rust tests that run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Crates {
+pub enum UnitTests {
     All,
+    /// All but the slowest.
+    Short,
+    /// The slow tests that CI adds to [`UnitTests::Short`].
+    RestOfCi,
     Simulator,
     /// All crates except the simulator. This includes the house rules, which are tests of xtask.
-    Others,
+    WithoutSimulator,
 }
 
-/// Runs the tests by nextest where it is installed; `more` goes to the runner. Tests that pass are not listed.
-pub fn run(steps: &mut Steps, crates: Crates, more: &[String]) {
-    run_without(steps, crates, &[], more);
+impl UnitTests {
+    fn step_name(self) -> &'static str {
+        match self {
+            UnitTests::All | UnitTests::Short => "unit tests and the simulator",
+            UnitTests::RestOfCi => "slow simulations",
+            UnitTests::Simulator => "simulator",
+            UnitTests::WithoutSimulator => "unit tests",
+        }
+    }
+
+    /// Parts of the names of the tests to run; empty for all.
+    fn only(self) -> &'static [&'static str] {
+        if self == UnitTests::RestOfCi { CI_UNIT_TESTS } else { &[] }
+    }
+
+    /// Parts of the names of the tests to leave out.
+    fn left_out(self) -> Vec<&'static str> {
+        if self == UnitTests::Short { [CI_UNIT_TESTS, LONG_UNIT_TESTS].concat() } else { Vec::new() }
+    }
+
+    fn has_all_conformance_tests(self) -> bool {
+        matches!(self, UnitTests::All | UnitTests::Short | UnitTests::WithoutSimulator)
+    }
 }
 
-/// Like [`run`], without the tests that have one of `left_out` in their names.
-pub fn run_without(steps: &mut Steps, crates: Crates, left_out: &[&str], more: &[String]) {
-    if !has_cargo_command("nextest") {
-        steps.note(
-            "cargo-nextest is not installed, so each test program had a time limit instead of each test",
-        );
-        steps.run("tests of the crates", || cargo_test(crates, left_out, more));
-        return;
+/// Runs the tests by nextest where it is installed; `more` goes to the runner. Tests that pass are
+/// not listed.
+pub fn run(steps: &mut Steps, tests: UnitTests, more: &[String]) {
+    let has_nextest = has_cargo_command("nextest");
+    let mut notes = Vec::new();
+    if !has_nextest {
+        let note =
+            "cargo-nextest is not installed, so each test program had a time limit instead of each test";
+        notes.push(note.to_owned());
     }
-    let profile = if is_slow() { "slow" } else { "default" };
-    let without: String = left_out.iter().map(|name| format!(" and not test({name})")).collect();
-    if crates != Crates::Simulator {
-        steps.run("unit tests of every crate", || {
-            // Run two tests per core, because they spend half of their time waiting for disks, processes and timers.
-            nextest(profile, &format!("not package({SIMULATOR}){without}"), 2 * cores(), more)?;
-            if more.is_empty() { conformance::keep_nextest(profile) } else { Ok(()) }
-        });
-    }
-    if crates != Crates::Others {
-        steps.run("simulator", || nextest(profile, &format!("package({SIMULATOR}){without}"), cores(), more));
-    }
+
+    steps.run(tests.step_name(), || {
+        let unrunnable = prerequisites::unrunnable_tests(&mut notes)?;
+        let mut left_out: Vec<&str> = tests.left_out();
+        left_out.extend(unrunnable.iter().map(String::as_str));
+
+        if has_nextest { nextest(tests, &left_out, more) } else { cargo_test(tests, &left_out, more) }
+    });
+    notes.into_iter().for_each(|note| steps.note(note));
 }
 
 fn is_slow() -> bool {
     std::env::var_os("LOTE_SLOW").is_some_and(|value| value == "1")
 }
 
-/// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of the dependencies for
-/// each selection of crates.
-fn nextest(profile: &str, filter: &str, threads: usize, more: &[String]) -> Result<()> {
+/// Runs nextest. Passes the whole workspace and a filter, because cargo builds other variants of
+/// the dependencies for each selection of crates.
+fn nextest(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
+    let mut filter = match tests {
+        UnitTests::Simulator => format!("package({SIMULATOR})"),
+        UnitTests::WithoutSimulator => format!("not package({SIMULATOR})"),
+        UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => "all()".to_owned(),
+    };
+    filter.extend(left_out.iter().map(|name| format!(" and not test({name})")));
+
+    let profile = if is_slow() { "slow" } else { "default" };
+    // Tests spend half of their time waiting for disks, processes and timers.
+    let threads = 2 * cores();
     let mut command = isolation::isolated(cargo());
     command
         .args(["nextest", "run", "--no-fail-fast", "--show-progress", "none", "--cargo-quiet"])
-        .args(["--status-level", "slow", "--final-status-level", "slow", "--workspace"])
-        .args(["--profile", profile, "--filterset", filter, "--test-threads", &threads.to_string()]);
-    workspace::run(command.args(more))
+        .args(["--status-level", "slow", "--final-status-level", "slow", "--run-ignored", "all"])
+        .args(TEST_PROGRAMS)
+        .args(["--profile", profile, "--filterset", &filter, "--test-threads", &threads.to_string()]);
+    workspace::run(command.args(tests.only()).args(more))?;
+
+    if tests.has_all_conformance_tests() && more.is_empty() {
+        conformance::keep_nextest(profile)?;
+    }
+    Ok(())
 }
 
-fn cargo_test(crates: Crates, left_out: &[&str], more: &[String]) -> Result<()> {
-    let mut command = isolation::isolated(cargo());
-    // Time out the whole test binary: cargo cannot stop a single test, but it names each test that has run for a minute.
+fn cargo_test(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
+    // Time out the whole test binary: cargo cannot stop a single test, but it names each test that
+    // has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
     let runner = format!("target.'cfg(unix)'.runner = ['timeout', '--foreground', '--verbose', '{limit}']");
-    command.args(["test", "--no-fail-fast", "--quiet", "--lib", "--bins", "--tests", "--config", &runner]);
-    match crates {
-        Crates::All => command.arg("--workspace"),
-        Crates::Simulator => command.args(["--package", SIMULATOR]),
-        Crates::Others => command.args(["--workspace", "--exclude", SIMULATOR]),
+
+    let mut command = isolation::isolated(cargo());
+    command.args(["test", "--no-fail-fast", "--quiet", "--config", &runner]);
+    match tests {
+        UnitTests::Simulator => command.args(["--tests", "--package", SIMULATOR]),
+        UnitTests::WithoutSimulator => command.args(TEST_PROGRAMS).args(["--exclude", SIMULATOR]),
+        UnitTests::All | UnitTests::Short | UnitTests::RestOfCi => command.args(TEST_PROGRAMS),
     };
-    workspace::run(command.arg("--").args(left_out.iter().flat_map(|name| ["--skip", name])).args(more))
+    command.args(["--", "--include-ignored", &format!("--test-threads={}", 2 * cores())]);
+    command.args(left_out.iter().flat_map(|name| ["--skip", name]));
+    workspace::run(command.args(tests.only()).args(more))
 }

@@ -43,14 +43,19 @@ pub fn has_cargo_command(name: &str) -> bool {
 pub const PROGRAMS: [&str; 8] =
     ["--package", "lote", "--package", "lote-simulations", "--bin", "lote", "--bin", "lote-sim"];
 
-/// Builds `lote` for the tests. Selecting the workspace and one example gives every dependency the same features as in the unit tests, so
+/// Builds `lote` for the tests. Selecting the workspace and one small test program gives every dependency the same features as in the unit tests, so
 /// cargo reuses their build.
-pub fn build_lote(more: &[&str]) -> Result<()> {
-    let same_features = ["--workspace", "--example", "large_jobs"];
-    run(cargo()
-        .args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"])
-        .args(same_features)
-        .args(more))
+pub fn build_lote() -> Result<()> {
+    let same_features = ["--workspace", "--test", "name"];
+    run(cargo().args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"]).args(same_features))
+}
+
+/// The arguments of cargo that select all test programs. Without them it also builds the benches.
+pub const TEST_PROGRAMS: [&str; 2] = ["--workspace", "--tests"];
+
+/// Builds `lote` and all test programs in one call, which keeps all cores busy until its end.
+pub fn build_lote_and_tests() -> Result<()> {
+    run(cargo().args(["build", "--quiet", "--bins"]).args(TEST_PROGRAMS))
 }
 
 /// Builds the installed programs with an optimising profile, and returns their folder.

@@ -74,8 +74,13 @@ mod tests {
         assert_eq!(limit.book(later, 100_000), later + Duration::from_millis(50));
     }
 
-    #[tokio::test]
-    async fn without_a_limit_nothing_waits() {
+    #[tokio::test(start_paused = true)]
+    async fn only_a_limit_makes_a_stream_wait() {
+        let start = Instant::now();
         Rate::default().take(usize::MAX).await;
+        assert_eq!(start.elapsed(), Duration::ZERO);
+
+        Rate::new(Some(1_000)).take(3_000).await;
+        assert_eq!(start.elapsed(), Duration::from_secs(3));
     }
 }

@@ -143,8 +143,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_full_disk_leaves_no_half_a_record_before_the_next() {
-        let Some(disk) = crate::small_disk::SmallDisk::mount(64) else { return };
+        let disk = crate::small_disk::SmallDisk::mount(64);
         let path = disk.path().join("exits");
         let (mut journal, _) = Journal::<String>::open(&path).unwrap();
         journal.append(&["first".to_owned()]).unwrap();

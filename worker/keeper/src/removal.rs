@@ -154,10 +154,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_tree_is_emptied_where_nothing_can_be_put_beside_it() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
         let base = tempfile::tempdir().unwrap();
         let top = base.path().join("top");
         fs::create_dir_all(top.join("a/b/c")).unwrap();

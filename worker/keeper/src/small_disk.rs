@@ -12,17 +12,14 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts the disk, which needs root. Prints a message and returns `None` if this process may not mount.
-    pub fn mount(kib: u32) -> Option<SmallDisk> {
+    /// Mounts the disk, which needs root.
+    pub fn mount(kib: u32) -> SmallDisk {
         let directory = tempfile::tempdir().unwrap();
         let size = format!("size={kib}k");
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory.path()).output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(SmallDisk { directory });
-        }
-        eprintln!("SKIPPED: a small disk cannot be mounted here; it takes root");
-        None
+        assert!(mounted.as_ref().is_ok_and(|output| output.status.success()), "{mounted:?}");
+        SmallDisk { directory }
     }
 
     pub fn path(&self) -> &Path {

@@ -103,6 +103,7 @@ mod tests {
 
     /// Rootless docker finds its daemon through its context.
     #[test]
+    #[ignore = "needs docker"]
     fn with_a_login_docker_knows_its_context() {
         let folder = tempfile::tempdir().unwrap();
         let (settings, directory) = (folder.path().join("settings"), folder.path().join("login"));
@@ -111,10 +112,7 @@ mod tests {
                 std::process::Command::new("docker").arg("--config").arg(settings).args(arguments).output();
             said.map(|said| String::from_utf8_lossy(&said.stdout).trim().to_owned())
         };
-        let Ok(_) = docker(&settings, &["context", "create", "own", "--docker", "host=unix:///own.sock"])
-        else {
-            return eprintln!("docker is not here");
-        };
+        docker(&settings, &["context", "create", "own", "--docker", "host=unix:///own.sock"]).unwrap();
         docker(&settings, &["context", "use", "own"]).unwrap();
         let registry =
             Registry { server: "r".to_owned(), username: "u".to_owned(), password: "p".to_owned() };

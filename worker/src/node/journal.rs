@@ -185,8 +185,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn notes_wait_for_room_on_a_full_disk_and_the_node_is_found_meanwhile() {
-        let Some(disk) = SmallDisk::mount(64) else { return };
+        let disk = SmallDisk::mount(64);
         let directory = disk.path().join("tvm-3");
         let mut node_journal = NodeJournal::create(&directory, BootId(1), &grant()).unwrap();
         node_journal.append(vec![kept(1)]).unwrap();

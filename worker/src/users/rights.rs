@@ -147,15 +147,9 @@ mod tests {
     const BOB: Credentials = Credentials { user: 0x7000_0002, group: 0x7000_0009, also: 0x7000_0009 };
 
     /// Only root can test other users' permissions. CI runs as root.
-    fn is_root() -> bool {
-        rustix::process::geteuid().is_root()
-    }
-
     #[test]
+    #[ignore = "needs root"]
     fn a_tree_is_its_users() {
-        if !is_root() {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         set_mode(folder.path(), 0o711).unwrap();
         let outside = folder.path().join("outside");
@@ -179,10 +173,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_node_is_its_pools() {
-        if !is_root() {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("nodes/n/root");
         for name in crate::layout::NODE_DIRECTORIES {
@@ -203,10 +195,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_closed_folder_is_named() {
-        if !is_root() {
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let inner = folder.path().join("data");
         fs::create_dir(&inner).unwrap();

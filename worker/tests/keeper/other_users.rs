@@ -5,10 +5,8 @@ use lote_shared::model::OutputTo;
 use lote_worker::keeper::process::UserSetup;
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_start() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
     let mut bench = Bench::new().await;
     std::fs::write(bench.path("script"), "#!/no/such/interpreter\n").unwrap();
     for path in [bench.path(""), bench.path("script")] {
@@ -42,10 +40,8 @@ fn writing_to(path: &str) -> Option<Box<UserSetup>> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn setups_of_somebody_else_that_hang_delay_no_task_and_end_without_the_keeper() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
     let mut bench = Bench::new().await;
     std::fs::set_permissions(bench.path(""), PermissionsExt::from_mode(0o755)).unwrap();
     rustix::fs::mkfifoat(rustix::fs::CWD, bench.path("pipe"), 0o600.into()).unwrap();

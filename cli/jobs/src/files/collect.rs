@@ -245,7 +245,8 @@ mod tests {
         fs::write(&target, "of yesterday").unwrap();
         let since = clock::wall().plus_ms(1_000);
         let collect = Collect { client: &client, job: "j", patterns: &[], sent: BTreeMap::new(), since };
-        let serve = async {
+        // The listener closes with the connection, so that the client's next try fails at once.
+        let serve = async move {
             let (mut connection, _) = listener.accept().await.unwrap();
             let _ = connection.read(&mut [0; 4_096]).await.unwrap();
             connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf").await.unwrap();

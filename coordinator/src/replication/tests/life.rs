@@ -304,15 +304,13 @@ async fn commands_that_are_too_large_are_refused_at_the_door() {
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    fn mount() -> Option<SmallDisk> {
+    fn mount() -> SmallDisk {
         let folder = tempfile::tempdir().unwrap();
         let mut mount = Process::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(folder.path());
-        if mount.output().is_ok_and(|output| output.status.success()) {
-            return Some(SmallDisk(folder));
-        }
-        eprintln!("SKIPPED: a small disk cannot be mounted here; it takes root");
-        None
+        let mounted = mount.output().unwrap();
+        assert!(mounted.status.success(), "{mounted:?}");
+        SmallDisk(folder)
     }
 
     fn fill(&self) {
@@ -332,8 +330,9 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_nothing_but_writes_and_they_go_on_with_room() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let folder = disk.0.path().join("member");
     let running = start(config(&folder)).await.unwrap();
     running.add("before").await.unwrap().unwrap();

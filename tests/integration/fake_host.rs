@@ -1,8 +1,6 @@
 //! A host that speaks the real session protocol over the real network but simulates its processes. A task with the command `forever` never
 //! ends, a task with the command `gap` ends when [`FakeHost::end_gap_tasks`] is called, and any other task ends at once with exit code 0.
 
-#![allow(dead_code)]
-
 use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
 use lote_shared::network::{
     Config, Identity, Multiaddr, Network, PeerId, Protocol, ReceiveHalf, Role, SendHalf,

@@ -1,9 +1,7 @@
 //! Tests that a fault in one pool's actor group restarts only that group, without affecting running tasks or other
 //! pools. A real coordinator and a host speak the real protocol over loopback; only the processes are simulated.
 
-mod fake_host;
-
-use fake_host::FakeHost;
+use crate::fake_host::FakeHost;
 use lote_coordinator::engine::Engine;
 use lote_coordinator::pools::GroupStatus;
 use lote_coordinator::pools::faults::{Fault, Faults};

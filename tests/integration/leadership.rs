@@ -1,9 +1,7 @@
 //! Tests how the parts above the log react to leadership changes: the leader's actor tree, sessions, and redirects of hosts. Real
 //! coordinators and hosts talk over loopback; the test decides which coordinator leads, and the processes are simulated.
 
-mod fake_host;
-
-use fake_host::FakeHost;
+use crate::fake_host::FakeHost;
 use futures::TryStreamExt;
 use lote_coordinator::api::batch::files::NodeFiles;
 use lote_coordinator::directory::Directory;

@@ -1,0 +1,9 @@
+//! The simulator's runs. They are one program, because each program would link the whole simulator
+//! again.
+
+mod command;
+mod first_light;
+mod mixed_faults;
+mod planted_bugs;
+mod raft;
+mod reboots;

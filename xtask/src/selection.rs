@@ -1,0 +1,165 @@
+//! Which tests belong to which suite.
+//!
+//! * The *short* suite is the README's test command. It has the unit tests and the simulator, but
+//!   only those end-to-end tests that are named here, so that it cannot grow unnoticed.
+//! * *CI* adds the tests that every change has to pass. A new client test joins it by default.
+//! * The *long run* has every test.
+
+/// The tests of `tests/clients` in the short suite: one for each main feature.
+pub const SHORT_CLIENT_TESTS: &[&str] = &[
+    // Azure's workflow, with its SDKs.
+    "test_workflow.py::test_the_documented_workflow",
+    "test_blob.py::test_an_upload_in_blocks",
+    "test_multi_instance.py::test_spec_e_m1_coordination_on_all_nodes_then_the_command_on_one",
+    // Three coordinators with a failover, and chunks from peers.
+    "test_demo.py::test_the_workflow_survives_the_leader",
+    // Every command of the README.
+    "test_manual_runs.py::test_the_first_screen",
+    // Everyday work.
+    "test_workstation.py::test_a_queue_from_up_to_down",
+    "test_run.py::test_the_first_command_works",
+    "test_sweeps.py::test_a_corrected_command_repairs_the_job_and_its_follower",
+    "test_resources.py::test_cores_gpus_and_numbers_are_nobody_elses",
+    "test_schedule_command.py::test_a_schedule_from_its_first_job_to_its_end",
+    "test_shell.py::test_a_shell_behaves_as_one_here",
+    "test_executor.py::test_a_map_or_a_burst_of_submits_is_one_job_with_the_functions_name",
+    "test_slurm_scripts.py::test_a_pipeline_of_three_jobs",
+    "test_console_rights.py::test_what_opens_the_console_opens_nothing_else",
+    // A snapshot of the user's folder.
+    "test_sending.py::test_a_job_gets_a_snapshot_if_the_sharing_machine_is_too_small",
+    // Running a cluster.
+    "test_join.py::test_two_workers_join_and_run_a_job",
+    "test_people.py::test_who_submits_is_who_runs",
+    "test_service.py::test_one_command_for_each_machine",
+    "test_restart.py::test_tasks_run_on_while_the_service_is_away",
+    "test_backup.py::test_backup_under_load_and_restore",
+    "test_released_data.py::test_the_folder_of_a_release_opens_whole[5a9d32bd]",
+];
+
+/// The tests of `tests/cluster` in the short suite.
+pub const SHORT_CLUSTER_TESTS: &[&str] = &[
+    "test_lost_hosts.py::test_spec_e_f3_a_host_that_is_cut_off",
+    "test_results.py::test_a_training_goes_on_from_its_checkpoint_after_a_reboot",
+];
+
+/// Parts of the names of the slow unit tests and simulations that CI adds to the short suite.
+pub const CI_UNIT_TESTS: &[&str] = &["even_seeds_are_clean", "seeds_1_to_4_finish_10_000_tasks"];
+
+/// The tests of `tests/cluster` that CI adds, and that measure time or pin their tasks to cores.
+/// They run one at a time.
+pub const CI_CLUSTER_TESTS_ALONE: &[&str] = &[
+    "test_apart.py",
+    "test_disk.py::test_the_only_disk_is_full",
+    "test_fault_table.py::test_every_kind_of_job_ends_truthfully[shutdown_by_systemd]",
+    "test_kills.py::test_any_process_is_killed_at_random",
+    "test_upgrade.py::test_upgrade_from_the_last_release_under_load[5a9d32bd]",
+];
+
+/// The other tests of `tests/cluster` that CI adds. They mostly wait, so they run side by side.
+pub const CI_CLUSTER_TESTS: &[&str] = &[
+    "test_doctor.py::test_a_sound_lab_passes_for_a_person_and_for_the_operator",
+    "test_examples.py::test_gpus_pipeline_and_output",
+    "test_invariants.py",
+    "test_lending.py::test_a_forgotten_shell_is_warned_and_ended_for_a_waiting_job",
+    "test_running_jobs.py::test_a_worker_is_cut_off_for_more_than_the_wait",
+    "test_folder.py",
+    "test_functions.py::test_a_colleague_reads_no_calls_and_can_submit_from_the_folder",
+    "test_functions.py::test_a_worker_is_killed_with_its_tasks[person-apart]",
+    "test_functions.py::test_everyday_calls",
+    "test_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
+    "test_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
+    "test_results.py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
+    "test_odd_machines.py::test_a_head_node_with_two_networks",
+    "test_odd_machines.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
+    "test_odd_machines.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
+    "test_odd_machines.py::test_libpmix_is_found_or_its_lack_is_named",
+    "test_odd_machines.py::test_locked_memory_is_lowered_only_by_name",
+    "test_odd_machines.py::test_root_of_an_unprivileged_container_serves_people",
+    "test_odd_machines.py::test_steps_and_mpi_pass_a_firewall_that_opens_their_range",
+    "test_yardstick.py",
+    "test_second_machine.py::test_a_second_machine_in_two_commands",
+    "test_sharing.py",
+    "test_slurm_steps.py",
+    "test_unequal_parts.py",
+];
+
+/// The client tests that CI runs a second time, with the newest azure-batch.
+pub const NEWEST_SDK_TESTS: &[&str] = &["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
+
+/// Parts of the names of the unit tests and simulations that only the long run has.
+pub const LONG_UNIT_TESTS: &[&str] = &[
+    "random_histories_reach_",
+    "damage_is_harmless_or_refused_and_what_is_refused_can_be_recovered",
+    "three_members_outlive_damage_and_older_copies",
+    "odd_seeds_are_clean",
+    "seeds_5_to_8_finish_10_000_tasks",
+];
+
+/// Name prefixes of the files and tests in `tests/clients` that only the long run has.
+pub const LONG_CLIENT_TESTS: &[&str] = &[
+    // These tests transfer gigabytes.
+    "test_blob_large.py",
+    "test_blob_others.py",
+    "test_storage_command.py::test_a_large_file_continues_where_it_broke_off",
+    "test_hosts_as_they_are.py::test_what_comes_for_tasks_does_not_fill_the_disk",
+    // These tests need packages, Terraform or workflow engines.
+    "test_manual_examples.py::test_python",
+    "test_packages.py",
+    "test_terraform.py",
+    "test_slurm.py::test_hydra",
+    "test_slurm.py::test_parsl",
+    "test_slurm.py::test_snakemake",
+    "test_slurm.py::test_submitit",
+    // These tests boot a kernel under qemu.
+    "test_kernel_limits.py",
+    crate::clients::REAL_LAB,
+    // These tests run thousands of tasks.
+    "test_job_command.py::test_tasks_of_an_array_are_ordinary_tasks",
+    "test_manual_runs.py::test_two_thousand_frames",
+    "test_pipeline.py",
+    "test_resources.py::test_two_thousand_frames",
+    "test_restart.py::test_kill_in_the_middle_of_a_job",
+    "test_turns.py",
+    // These tests wait for leases, grace periods or time limits.
+    "test_clock.py",
+    "test_coordinators.py::test_of_a_coordinator_and_its_copy_only_one_runs",
+    "test_host_care.py::test_the_status_command",
+    "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
+    "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
+    "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
+    "test_operating.py::test_a_command_waits_for_the_local_worker",
+    "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
+    "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",
+    "test_storage.py::test_the_space_of_deleted_files_is_freed_on_request",
+    "test_strangers.py::test_who_has_no_key_is_refused_before_anything_is_read",
+    // A browser keeps a core busy. CI runs the console's other tests.
+    "test_console.py",
+    "test_console_forms.py",
+    "test_console_inputs.py",
+    "test_console_looks.py",
+    "test_console_results.py",
+    "test_console_timeline.py",
+    "test_console_usage.py",
+    "test_console_actions.py::test_files",
+    "test_console_actions.py::test_pools",
+    "test_console_actions.py::test_the_cluster",
+    "test_console_tasks.py::test_logs_go_on_after_the_coordinator_was_away",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workspace::root;
+
+    /// CI leaves the short suite's tests out by their prefixes. A second test with the same prefix
+    /// would run in neither suite.
+    #[test]
+    fn each_client_test_of_the_short_suite_is_the_only_one_with_its_prefix() {
+        for test in SHORT_CLIENT_TESTS {
+            let (file, name) = test.split_once("::").unwrap();
+            let function = name.split('[').next().unwrap();
+            let text = std::fs::read_to_string(root().join("tests/clients").join(file)).unwrap();
+            assert_eq!(text.matches(&format!("def {function}")).count(), 1, "{test}");
+        }
+    }
+}
