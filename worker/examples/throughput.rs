@@ -6,16 +6,16 @@
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../tests/support/mod.rs"]
-mod support;
+#[path = "../tests/host/fake_leader.rs"]
+mod fake_leader;
 
+use fake_leader::{Leader, NODE, grant, launch, worker};
 use lote_shared::network::Identity;
 use lote_worker::keeper::client::{KeeperConfig, connect};
 use lote_worker::keeper::process::ProcessSpec;
 use lote_worker::keeper::wire::{Event, Request};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use support::{Leader, NODE, grant, launch, worker};
 
 const SLOTS: u16 = 2;
 

@@ -2,15 +2,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the real clock")]
 
-mod support;
+mod fake_leader;
 
+use fake_leader::{Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with};
 use lote_shared::model::{AttemptOutcome, NodeKey, RestartCause};
 use lote_shared::network::{Identity, Protocol};
 use lote_shared::protocol::files::{Operation, Request, Response};
 use lote_shared::protocol::host::{HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use support::{Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with};
 use tokio::io::AsyncReadExt;
 
 fn exited(exit_code: i32) -> AttemptOutcome {

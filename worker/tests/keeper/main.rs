@@ -2,9 +2,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the real clock")]
 
-#[path = "keeper/other_users.rs"]
 mod other_users;
-#[path = "../keeper/src/small_disk.rs"]
+#[path = "../../keeper/src/small_disk.rs"]
 mod small_disk;
 
 use lote_shared::model::TerminalSize;

@@ -1,6 +1,5 @@
 //! Tests downloads and uploads against a server that answers, refuses, stalls or truncates its responses.
 
-#[path = "support/server.rs"]
 mod server;
 
 use lote_shared::model::{
