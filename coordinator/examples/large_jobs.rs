@@ -85,9 +85,11 @@ async fn beside(
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let done = Arc::new(AtomicBool::new(false));
-    let (other, over) = (engine.clone(), Arc::clone(&done));
+    let other = engine.clone();
+    let over = Arc::clone(&done);
     let probe = tokio::spawn(async move {
-        let (mut times, mut priority) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut priority = 0;
         while !over.load(Ordering::Acquire) {
             let before = monotonic();
             priority = (priority + 1) % 100;
@@ -197,7 +199,8 @@ fn ready(engine: &Engine, job: &str) -> Vec<TaskKey> {
 
 /// Measures disabling a job and then deleting it.
 async fn disable_and_delete(engine: &Engine, job: &str) -> Result<(), Failure> {
-    let (job, condition) = (job_id(job), Condition::default());
+    let job = job_id(job);
+    let condition = Condition::default();
     let disable =
         Action::JobDisable { job: job.clone(), condition: condition.clone(), tasks: DisableTasks::Requeue };
     beside(engine, "their job is disabled", async {

@@ -111,7 +111,8 @@ async fn measure(tasks: u64, each: u64) -> Result<(), Box<dyn Error>> {
         let mut builder = applying.clone();
         let build = async move { RaftSnapshotBuilder::<TypeConfig>::build_snapshot(&mut builder).await };
         let building = is_building.then(|| tokio::spawn(build));
-        let (mut times, started) = (Vec::new(), monotonic());
+        let mut times = Vec::new();
+        let started = monotonic();
         while building.as_ref().map_or((times.len() as u64) < ENTRIES, |building| !building.is_finished()) {
             let entry = source.tasks(each)?;
             times.push(apply(&mut applying, entry).await?);

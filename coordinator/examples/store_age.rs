@@ -75,7 +75,8 @@ fn open(folder: &Path) -> Result<SledStore, Failure> {
 }
 
 fn open_timed(what: &str, folder: &Path) -> Result<SledStore, Failure> {
-    let (bytes, begun) = (size(folder)?, monotonic());
+    let bytes = size(folder)?;
+    let begun = monotonic();
     let store = open(folder)?;
     let took = (monotonic() - begun).as_secs_f64();
     println!("{what:<32}{:>8} MB   opens in {took:>6.2} s", bytes / 1_000_000);
@@ -88,8 +89,11 @@ fn main() -> Result<(), Failure> {
     let kept = numbers.next().transpose()?.unwrap_or(200_000);
     println!("$ store_age {gigabytes} {kept}");
     let home = tempfile::tempdir()?;
-    let (aged, fresh) = (home.path().join("aged"), home.path().join("fresh"));
-    let (store, mut dice, mut tasks) = (open(&aged)?, StdRng::seed_from_u64(0), 0);
+    let aged = home.path().join("aged");
+    let fresh = home.path().join("fresh");
+    let store = open(&aged)?;
+    let mut dice = StdRng::seed_from_u64(0);
+    let mut tasks = 0;
     while written()? < gigabytes * 1_000_000_000 {
         for _ in 0..BATCHES_PER_FLUSH {
             store.write(&batch(&mut dice, tasks, kept))?;
@@ -99,7 +103,8 @@ fn main() -> Result<(), Failure> {
     }
     drop(store);
     let store = open_timed(&format!("after {tasks} tasks"), &aged)?;
-    let (copy, mut rows) = (open(&fresh)?, rows(&store).peekable());
+    let copy = open(&fresh)?;
+    let mut rows = rows(&store).peekable();
     while rows.peek().is_some() {
         let some = rows.by_ref().take(10_000).map(|row| row.map(|(key, value)| (key, Some(value))));
         copy.write(&some.collect::<Result<Vec<_>, _>>()?)?;

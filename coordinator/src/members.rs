@@ -263,7 +263,8 @@ impl Roster for CoordinatorRoster {
     fn desired(&self) -> Option<BTreeMap<MemberId, replication::Member>> {
         let coordinators = self.engine.read(|cluster| {
             let numbered = cluster.staying().filter_map(|record| {
-                let (peer, addresses) = (record.peer.clone(), record.addresses.clone());
+                let peer = record.peer.clone();
+                let addresses = record.addresses.clone();
                 Some((record.member?, replication::Member { peer, addresses }))
             });
             numbered.collect::<BTreeMap<_, _>>()

@@ -403,7 +403,8 @@ impl Coordinator {
         background.spawn("watching who has large files", swarm.watch(network.clone()));
         let tls = config.front.https.as_ref().map(|https| https.tls.clone());
         let doors = endpoints.join.zip(config.joinable.as_ref()).map(|(address, joinable)| {
-            let (authority, network) = (joinable.authority.clone(), network.clone());
+            let authority = joinable.authority.clone();
+            let network = network.clone();
             let answers = join::server::CoordinatorProbe(Arc::new(move |peer| {
                 let network = network.clone();
                 Box::pin(async move { crate::versions::answers(&network, &peer).await })
@@ -610,7 +611,8 @@ async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members:
             tracing::warn!(%peer, "refused a host: this coordinator has too many sessions");
             continue;
         };
-        let (tree, members) = (Arc::clone(&tree), members.clone());
+        let tree = Arc::clone(&tree);
+        let members = members.clone();
         tokio::spawn(async move {
             match tree.session_parts().await {
                 Some(parts) => host_session::serve(parts, peer.to_string(), stream).await,
@@ -628,7 +630,8 @@ fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
     if let Some(leader) = leader
         && !coordinators.iter().any(|member| member.peer == leader.peer)
     {
-        let (peer, addresses) = (leader.peer.clone(), leader.addresses.clone());
+        let peer = leader.peer.clone();
+        let addresses = leader.addresses.clone();
         coordinators.push(Member { peer, role: Role::Coordinator, addresses, storage: None });
     }
     LeaderRedirect { term: leadership.term, leader: leader.map(|leader| leader.peer.clone()), coordinators }

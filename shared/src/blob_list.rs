@@ -42,7 +42,8 @@ pub fn read(xml: &str) -> Result<Page, Error> {
     let mut reader = Reader::from_str(xml.trim_start_matches('\u{feff}'));
     let mut page = Page::default();
     let mut path: Vec<String> = Vec::new();
-    let (mut text, mut is_encoded) = (String::new(), false);
+    let mut text = String::new();
+    let mut is_encoded = false;
     let mut entry = Entry::default();
     loop {
         match reader.read_event()? {

@@ -145,7 +145,8 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn take(&mut self, step: Step) {
-        let (part, is_last) = (&self.rest[step.part], step.part + 1 == self.rest.len());
+        let part = &self.rest[step.part];
+        let is_last = step.part + 1 == self.rest.len();
         let names = match part {
             Part::Name(name) => return self.take_name(&step, OsStr::new(name), is_last),
             Part::Wild(_) | Part::Any => self.names(&step.path),
@@ -160,7 +161,8 @@ impl Search<'_> {
         if is_last {
             visible.iter().for_each(|name| self.take_name(&step, name, true));
         } else {
-            let (path, name) = (step.path.clone(), step.name.clone());
+            let path = step.path.clone();
+            let name = step.name.clone();
             self.waiting.push(Step { path, name, part: step.part + 1 });
         }
         // Then let `**` match one more directory. Do not follow symlinks here, because they may form a cycle.
@@ -255,7 +257,8 @@ fn parse_set(text: &str) -> Option<(Token, &str)> {
     };
     let first = body.chars().next()?.len_utf8();
     let end = first + body.get(first..)?.find(']')?;
-    let (inner, rest) = (body.get(..end)?, body.get(end + 1..)?);
+    let inner = body.get(..end)?;
+    let rest = body.get(end + 1..)?;
     let mut ranges = Vec::new();
     let mut characters = inner.chars().peekable();
     while let Some(low) = characters.next() {
@@ -280,7 +283,8 @@ fn matches(tokens: &[Token], name: &str) -> bool {
     }
     let name: Vec<char> = name.chars().collect();
     // Greedy matching that backtracks only to the last `*`.
-    let (mut token, mut at) = (0, 0);
+    let mut token = 0;
+    let mut at = 0;
     let mut back: Option<(usize, usize)> = None;
     loop {
         let one = match (tokens.get(token), name.get(at)) {

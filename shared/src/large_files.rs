@@ -49,7 +49,8 @@ pub fn with_folders(folder: &Path, count: usize, group: impl Fn(&Path) -> &Path)
 
 fn walk(folder: &Path, is_left_out: &dyn Fn(&Path) -> bool, mut each: impl FnMut(Large)) {
     let Ok(disk) = fs::metadata(folder).map(|folder| folder.dev()) else { return };
-    let (mut folders, mut seen) = (vec![folder.to_owned()], 0);
+    let mut folders = vec![folder.to_owned()];
+    let mut seen = 0;
     while let Some(folder) = folders.pop().filter(|_| seen < ENTRIES_MAX) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             seen += 1;

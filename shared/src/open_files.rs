@@ -16,7 +16,8 @@ static BEFORE: OnceLock<u64> = OnceLock::new();
 /// Raises the soft limit to the hard limit, but at most to `ENOUGH`.
 pub fn take_all() {
     let limit = getrlimit(Resource::Nofile);
-    let (now, allowed) = (limit.current.unwrap_or(ENOUGH), limit.maximum.unwrap_or(ENOUGH));
+    let now = limit.current.unwrap_or(ENOUGH);
+    let allowed = limit.maximum.unwrap_or(ENOUGH);
     let _ = BEFORE.set(now);
     if now < allowed.min(ENOUGH) {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(allowed.min(ENOUGH)), ..limit });

@@ -58,7 +58,8 @@ impl Voucher {
     ) -> Result<Voucher, SigningError> {
         let until = now.plus_ms(VALID_MS);
         let signature = identity.sign(statement(&person, until, request).as_bytes())?;
-        let (peer, public_key) = (identity.peer().to_string(), identity.public_key());
+        let peer = identity.peer().to_string();
+        let public_key = identity.public_key();
         Ok(Voucher { peer, public_key, person, until, signature })
     }
 

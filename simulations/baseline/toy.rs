@@ -72,7 +72,8 @@ fn main() {
     let mut started = vec![0_u64; TASKS as usize];
     let mut ended = vec![0_u64; TASKS as usize];
     let mut unacknowledged = vec![0_u32; NODES];
-    let (mut events, mut completed) = (0_u64, 0_u32);
+    let mut events = 0_u64;
+    let mut completed = 0_u32;
     let give = |world: &mut World, free: &mut [u8], waiting: &mut VecDeque<u32>, node: u32| {
         while free[node as usize] > 0
             && let Some(task) = waiting.pop_front()

@@ -69,9 +69,11 @@ pub struct Clients {
 
 impl Clients {
     pub fn new(scenario: &Scenario) -> Clients {
-        let (adds, reads) = (Caller::default(), Caller::default());
+        let adds = Caller::default();
+        let reads = Caller::default();
         let mut steps = work::steps(scenario);
-        let (step, steps) = (steps.next(), Box::new(steps));
+        let step = steps.next();
+        let steps = Box::new(steps);
         Clients { step, at: 0, steps, requests: 0, adds, reads, added: 0, done_at_ms: None }
     }
 
@@ -96,7 +98,8 @@ impl Clients {
         match timer {
             Timer::Next { reads } => {
                 self.requests += 1;
-                let (request, known) = (self.requests, world.oracle.known());
+                let request = self.requests;
+                let known = world.oracle.known();
                 let any = world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
                 let caller = self.caller(reads);
                 if reads {

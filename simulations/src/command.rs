@@ -219,7 +219,8 @@ impl Tally {
 
 fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) -> anyhow::Result<ExitCode> {
     let scenario = &asked.scenario;
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
     let bar = if output == Output::Json { ProgressBar::hidden() } else { ProgressBar::new(seeds) };
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left")?);
@@ -227,7 +228,9 @@ fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) 
     let mut tally = Tally::default();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            let (tell, next, stop) = (tell.clone(), &next, &stop);
+            let tell = tell.clone();
+            let next = &next;
+            let stop = &stop;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let number = next.fetch_add(1, Ordering::Relaxed);

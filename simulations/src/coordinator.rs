@@ -504,7 +504,8 @@ impl Coordinator {
     }
 
     fn say_words(&mut self, world: &mut World, words: Words) {
-        let (from, term) = (self.number, self.raft.term());
+        let from = self.number;
+        let term = self.raft.term();
         for (to, word) in words {
             self.send(world, to, PeerMessage::Raft(Letter { from, term, word }));
         }
@@ -601,7 +602,8 @@ impl Coordinator {
     /// Applies an entry to the shared state, or reuses the result if another coordinator has already applied it.
     fn apply_for_all(&mut self, world: &mut World, entry: &Entry) -> Option<Arc<AppliedEntry>> {
         let process = self.process.as_mut()?;
-        let (now_ms, index) = (world.queue.now_ms(), entry.place.index);
+        let now_ms = world.queue.now_ms();
+        let index = entry.place.index;
         let book = world.book.as_mut()?;
         let (came, batch) = match book.apply(entry, &mut process.cluster, world.sabotage) {
             Ok(came) => came,
@@ -637,7 +639,9 @@ impl Coordinator {
                 continue;
             }
             process.states_sent.insert(to, now_ms);
-            let (from, term, up_to) = (self.number, self.raft.term(), process.applied);
+            let from = self.number;
+            let term = self.raft.term();
+            let up_to = process.applied;
             self.send(world, to, PeerMessage::State { from, term, up_to, rows: self.disk.copy() });
         }
     }

@@ -104,7 +104,8 @@ impl Kind {
 pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u64, Fault)> {
     let mut faults = Vec::new();
     for (kind, per_1000_minutes) in &scenario.rates {
-        let (kind, per_1000_minutes) = (*kind, *per_1000_minutes);
+        let kind = *kind;
+        let per_1000_minutes = *per_1000_minutes;
         if per_1000_minutes == 0 {
             continue;
         }

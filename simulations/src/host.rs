@@ -425,7 +425,8 @@ impl WorkerEnvironment<'_> {
 
     fn spawn(&mut self, context: worker::Context) {
         let work = &context.work;
-        let (clock_ms, attempt) = (self.clock_ms(), work.launch.attempt);
+        let clock_ms = self.clock_ms();
+        let attempt = work.launch.attempt;
         let job = job_named(&self.world.scenario, &work.job.job_id);
         let mut lifetime = process::Lifetime::of(self.world.random, job, attempt, work.launch.slots);
         match work.launch.part {
@@ -443,14 +444,16 @@ impl WorkerEnvironment<'_> {
             }
             Part::Application => self.world.oracle.gangs.gathered(attempt, job.instances),
         }
-        let (rules, outlives_lease) = (job.fault_rules(), work.launch.spec.outlives_lease());
+        let rules = job.fault_rules();
+        let outlives_lease = work.launch.spec.outlives_lease();
         let Some(keeper) = self.host.keeper.as_mut() else { return };
         let effects = keeper.spawn(clock_ms, attempt, context, lifetime);
         if outlives_lease {
             keeper.spare(attempt);
         }
         if matches!(effects.first(), Some(keeper::Effect::Born(..))) {
-            let (now_ms, silence_ms) = (self.world.queue.now_ms(), self.world.scenario.silence_ms());
+            let now_ms = self.world.queue.now_ms();
+            let silence_ms = self.world.scenario.silence_ms();
             let oracle = &mut self.world.oracle;
             if let Err((invariant, what)) =
                 oracle.restarts.born(now_ms, (self.host.number, attempt), rules, silence_ms)
@@ -462,7 +465,8 @@ impl WorkerEnvironment<'_> {
     }
 
     fn set_deadline(&mut self, at_ms: u64) {
-        let (now_ms, silence_ms) = (self.world.queue.now_ms(), self.world.scenario.silence_ms());
+        let now_ms = self.world.queue.now_ms();
+        let silence_ms = self.world.scenario.silence_ms();
         self.world.oracle.restarts.renewed(now_ms, self.host.number, silence_ms);
         self.with_keeper(|keeper, _| keeper.set_deadline(at_ms));
     }

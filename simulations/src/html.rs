@@ -171,7 +171,8 @@ impl Axis {
                 faults.len()
             );
             for (at_ms, outage_ms) in faults {
-                let (from, to) = (self.x(*at_ms), self.x(at_ms + outage_ms));
+                let from = self.x(*at_ms);
+                let to = self.x(at_ms + outage_ms);
                 let _ = write!(
                     out,
                     "<rect class=\"fa\" x=\"{from}\" y=\"{y}\" width=\"{}\" height=\"{}\"/><path class=\"lb\" d=\"M{from} {y}v{}\"/>",

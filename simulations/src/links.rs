@@ -99,7 +99,8 @@ impl Links {
         }
         let share = self.children.get(&from).map_or(1, BTreeSet::len) as u64;
         self.tokens += 1;
-        let (token, piece_ms) = (self.tokens, self.piece_ms * share);
+        let token = self.tokens;
+        let piece_ms = self.piece_ms * share;
         let pull = self.pulls.get_mut(&host)?;
         pull.due = Some(token);
         let at_ms = (pull.last_ms + piece_ms).max(now_ms + piece_ms.div_ceil(UNITS_PER_PIECE));

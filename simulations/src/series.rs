@@ -160,7 +160,8 @@ impl Series {
     /// Counts how often the number of slots rose from below a quarter to above half of its maximum.
     pub fn waves(&self) -> u32 {
         let most = self.samples.iter().map(|sample| sample.slots).max().unwrap_or(0);
-        let (mut waves, mut is_high) = (0, false);
+        let mut waves = 0;
+        let mut is_high = false;
         for slots in self.samples.iter().map(|sample| sample.slots) {
             if !is_high && 2 * slots > most {
                 (waves, is_high) = (waves + 1, true);

@@ -432,7 +432,8 @@ impl Simulation {
         self.world.oracle.check_replicas(now_ms, replicas);
         self.clients.check(&mut self.world.oracle, now_ms);
         self.world.oracle.check_end(now_ms, cluster);
-        let (sent, most) = (self.world.counts.mib_from_coordinators, self.world.scenario.checks.sent_mib_max);
+        let sent = self.world.counts.mib_from_coordinators;
+        let most = self.world.scenario.checks.sent_mib_max;
         if most.is_some_and(|most| sent > most) {
             let what =
                 format!("coordinators sent {sent} MiB of a file of {} MiB", self.world.scenario.file_mib());
@@ -442,7 +443,8 @@ impl Simulation {
             let what = "all tasks have ended before the shares could be compared".to_owned();
             self.world.oracle.violated(now_ms, "people_get_the_same", what);
         }
-        let (waves, expected) = (self.world.series.waves(), self.world.scenario.checks.waves);
+        let waves = self.world.series.waves();
+        let expected = self.world.scenario.checks.waves;
         if waves < expected {
             let what = format!("the pool grew {waves} times and not {expected}");
             self.world.oracle.violated(now_ms, "pools_follow_their_formula", what);

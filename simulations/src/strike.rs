@@ -111,7 +111,8 @@ impl Simulation {
             None => leader(&mut self.coordinators),
         };
         let Some(struck) = struck else { return };
-        let (machine, is_noticed) = (struck.machine(), struck.crash(world, outage_ms));
+        let machine = struck.machine();
+        let is_noticed = struck.crash(world, outage_ms);
         for other in self.coordinators.iter_mut().filter(|_| is_noticed) {
             if !world.network.is_cut(other.machine(), machine) {
                 other.lost_sight_of(world, machine);

@@ -305,7 +305,8 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
         let follower =
             World::start(identity.peer(), follows(3, Some(&leader.coordinator)), Some(directory)).await;
         let coordinator = |world: &World| {
-            let (peer, addresses) = (world.coordinator.peer(), world.coordinator.p2p_addresses());
+            let peer = world.coordinator.peer();
+            let addresses = world.coordinator.p2p_addresses();
             member(peer, Role::Coordinator, &addresses)
         };
         let worker = member(identity.peer(), Role::Worker, &[]);

@@ -196,7 +196,8 @@ fn mode(path: &Path) -> u32 {
 #[test]
 fn a_file_comes_once_and_is_laid_down_from_the_cache_after_that() {
     with_world(async |world| {
-        let (small, large) = (content(10), content(3_500_000));
+        let small = content(10);
+        let large = content(3_500_000);
         world.put("/empty", b"").await;
         world.put("/small", &small).await;
         world.put("/dir/large%20one", &large).await;

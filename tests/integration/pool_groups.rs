@@ -143,7 +143,8 @@ impl World {
 fn a_panic_in_a_handler() {
     run(async {
         let world = World::start().await;
-        let (a, b) = (world.group("a").await, world.group("b").await);
+        let a = world.group("a").await;
+        let b = world.group("b").await;
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
         world.passes("a", "trigger").await;
         until("the group restarts", async || world.group("a").await.generation > a.generation).await;
@@ -158,7 +159,8 @@ fn a_panic_in_a_handler() {
 fn a_panic_while_starting() {
     run(async {
         let world = World::start().await;
-        let (a, b) = (world.group("a").await, world.group("b").await);
+        let a = world.group("a").await;
+        let b = world.group("b").await;
         // The `Handler` fault restarts the group, and the `Started` fault hits during that restart.
         world.faults.inject(world.pool("a"), ActorStep::Started, Fault::Panic);
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
@@ -174,7 +176,8 @@ fn a_panic_while_starting() {
 fn a_panic_in_a_timer() {
     run(async {
         let world = World::start().await;
-        let (a, b) = (world.group("a").await, world.group("b").await);
+        let a = world.group("a").await;
+        let b = world.group("b").await;
         world.faults.inject(world.pool("a"), ActorStep::Timer, Fault::Panic);
         // Request more nodes than the host can carry, so that the resize times out.
         world
@@ -198,7 +201,8 @@ fn a_panic_in_a_timer() {
 fn a_busy_loop() {
     run(async {
         let world = World::start().await;
-        let (a, b) = (world.group("a").await, world.group("b").await);
+        let a = world.group("a").await;
+        let b = world.group("b").await;
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::BusyLoop(Duration::from_secs(9)));
         world.add_task("a", "stuck").await;
         until("the loop runs", async || world.faults.struck() == 1).await;

@@ -117,7 +117,8 @@ impl World {
         let network = &self.hosts[host].0.network;
         let mut stream = network.open(self.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
         let addresses = addresses.iter().map(Multiaddr::to_string).collect();
-        let (content, length) = (self.manifest.root, self.manifest.length);
+        let content = self.manifest.root;
+        let length = self.manifest.length;
         data::send(&mut stream, &Request::Want { content, length, have: 0, addresses }).await.unwrap();
         stream.flush().await.unwrap();
         assert!(matches!(data::receive(&mut stream).await.unwrap(), Some(Response::Sources(_))));
@@ -229,7 +230,8 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     world.admit(&world.coordinator.network);
     let asked = Arc::new(AtomicUsize::new(0));
     let mut incoming = network.accept(Protocol::Swarm).unwrap();
-    let (counted, store) = (Arc::clone(&asked), world.coordinator.store.clone());
+    let counted = Arc::clone(&asked);
+    let store = world.coordinator.store.clone();
     tokio::spawn(async move {
         while let Some((_, mut stream)) = incoming.next().await {
             counted.fetch_add(1, Ordering::SeqCst);

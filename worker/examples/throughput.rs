@@ -57,7 +57,8 @@ async fn bare(directory: &Path, tasks: u64) {
         command: vec![std::env::current_exe().unwrap().into(), "keeper".into()],
     };
     let mut connection = connect(&config).await.unwrap();
-    let (began, before) = (Instant::now(), cpu_us(directory));
+    let began = Instant::now();
+    let before = cpu_us(directory);
     let spawn = |n: u64| {
         let path = |name: &str| directory.join(name).to_str().unwrap().to_owned();
         let spawn = ProcessSpec {
@@ -70,7 +71,8 @@ async fn bare(directory: &Path, tasks: u64) {
         };
         connection.link.send(Request::Start(Box::new(spawn))).unwrap();
     };
-    let (mut sent, mut ended) = (u64::from(SLOTS), 0);
+    let mut sent = u64::from(SLOTS);
+    let mut ended = 0;
     (0..sent).for_each(spawn);
     while ended < tasks {
         for event in connection.events.recv().await.unwrap() {
@@ -96,9 +98,12 @@ async fn whole(directory: &Path, tasks: u64) {
     leader.greet().await;
     leader.ready().await;
     leader.until("asks", |leader| leader.asked > 0).await;
-    let (began, before) = (Instant::now(), cpu_us(directory));
+    let began = Instant::now();
+    let before = cpu_us(directory);
     let own = own_ticks();
-    let (mut sent, mut ended, mut asked) = (0, 0, 0);
+    let mut sent = 0;
+    let mut ended = 0;
+    let mut asked = 0;
     while ended < tasks {
         let room = u64::from(leader.asked).saturating_sub(sent - ended).min(tasks - sent);
         if room > 0 {

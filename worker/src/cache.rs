@@ -93,7 +93,8 @@ async fn keep_settled(cache: &ChunkStore) {
             continue;
         }
         busy = 0;
-        let (cache, (done, end)) = (cache.clone(), oneshot::channel());
+        let cache = cache.clone();
+        let (done, end) = oneshot::channel();
         // Use a new thread, because a thread cannot raise its priority again.
         let thread = std::thread::Builder::new().name("lote-settle".to_owned()).spawn(move || {
             let own = Some(rustix::thread::gettid());
@@ -125,7 +126,8 @@ async fn keep_small(cache: &ChunkStore, folders: &Arc<Folders>, bytes_max: u64) 
     let mut ticks = tokio::time::interval(LOOK_EVERY);
     loop {
         ticks.tick().await;
-        let (cache, folders) = (cache.clone(), Arc::clone(folders));
+        let cache = cache.clone();
+        let folders = Arc::clone(folders);
         // Unpacked snapshots count towards the cache's limit; unused snapshots may take at most half of it.
         let swept = tokio::task::spawn_blocking(move || {
             sweep(&cache, bytes_max.saturating_sub(folders.sweep(bytes_max / 2)))
@@ -197,7 +199,8 @@ mod tests {
             let bytes = vec![seed; 3 * 1024 * 1024];
             FileWriter::cached(&cache, ()).copy_from(bytes.as_slice()).unwrap().0
         };
-        let (old, needed) = (file(1), file(2));
+        let old = file(1);
+        let needed = file(2);
         std::thread::sleep(MARGIN + Duration::from_millis(200));
         let hold = cache.hold();
         assert!(touch(&cache, &needed));

@@ -45,7 +45,8 @@ impl Clock {
 
     /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running tasks would seem shorter by the delay.
     pub fn heard(&self, time: Timestamp) {
-        let (known, heard) = (self.epoch_ms.load(Ordering::Relaxed), time.0.saturating_sub(boottime_ms()));
+        let known = self.epoch_ms.load(Ordering::Relaxed);
+        let heard = time.0.saturating_sub(boottime_ms());
         let is_delayed =
             self.has_heard.swap(true, Ordering::Relaxed) && known.saturating_sub(heard) <= DELAY_MAX_MS;
         let epoch_ms = if is_delayed { heard.max(known.saturating_sub(DRIFT_MS)) } else { heard };

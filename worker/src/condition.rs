@@ -15,7 +15,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const REPEAT_AFTER: u32 = 60;
 
 pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
-    let (gpus, groups) = (host.machine.gpus(), host.keeper_features.groups);
+    let gpus = host.machine.gpus();
+    let groups = host.keeper_features.groups;
     // A task that runs as the worker has no control group.
     let has_groups = host.task_users != TaskUsers::Worker;
     HostCondition {

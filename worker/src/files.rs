@@ -395,7 +395,8 @@ impl Root {
             }
             (stat, _) => (OsString::from(name), stat),
         };
-        let (name, stat) = (name.as_os_str(), stat.map_err(refuse)?);
+        let name = name.as_os_str();
+        let stat = stat.map_err(refuse)?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
             return unlinkat(&parent, name, AtFlags::empty()).map_err(refuse);
         }

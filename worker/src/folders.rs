@@ -199,7 +199,8 @@ impl Folders {
         let layouts = Layout::all_of(&record);
         let keys: Vec<String> = layouts.iter().map(|layout| layout.key.clone()).collect();
 
-        let (this, own) = (Arc::clone(&self), stage.clone());
+        let this = Arc::clone(&self);
+        let own = stage.clone();
         let claiming = blocking(move || {
             this.set_aside(&own.0);
             let _claims = this.claims.lock();

@@ -360,7 +360,8 @@ impl Host {
         journal: Option<NodeJournal>,
         adopted: Vec<Adopted>,
     ) {
-        let (context, roots) = (Arc::clone(&self.context), self.roots.clone());
+        let context = Arc::clone(&self.context);
+        let roots = self.roots.clone();
         let actor = NodeActor::new(context, made, journal, adopted, self.signals.clone(), roots).start();
         self.nodes.insert(grant.node, Node { actor, node_id: grant.node_id.clone(), leaving: false });
     }

@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn logs_are_kept_by_job_and_task_and_none_takes_the_place_of_another() {
         let base = tempfile::tempdir().unwrap();
-        let (data_dir, folder) = (base.path().join("worker"), base.path().join("kept"));
+        let data_dir = base.path().join("worker");
+        let folder = base.path().join("kept");
         let root = data_dir.join("nodes/n1/root");
         let write = |name: &str, text: &str| {
             fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();

@@ -27,7 +27,8 @@ fn hash(folder: &str) -> Hash {
 impl KnownFolders {
     /// Loads the list. I/O errors are ignored, because the list is only a hint.
     pub fn open(data_dir: &Path) -> KnownFolders {
-        let (file, mut bytes) = (data_dir.join("known-folders"), Vec::new());
+        let file = data_dir.join("known-folders");
+        let mut bytes = Vec::new();
         let _ = File::open(&file)
             .and_then(|file| file.take((FOLDERS_MAX * size_of::<Hash>()) as u64).read_to_end(&mut bytes));
         KnownFolders { file, hashes: Mutex::new(bytes.as_chunks().0.iter().copied().collect()) }
@@ -38,7 +39,8 @@ impl KnownFolders {
     }
 
     pub fn add(&self, folder: &str) {
-        let (hash, mut hashes) = (hash(folder), self.hashes.lock());
+        let hash = hash(folder);
+        let mut hashes = self.hashes.lock();
         if hashes.len() >= FOLDERS_MAX {
             hashes.clear();
             let _ = std::fs::remove_file(&self.file);

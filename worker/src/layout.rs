@@ -60,7 +60,8 @@ impl NodeLayout {
 
 /// The path of a task's directory below its node's root; `None` if an id is no valid name.
 pub fn task_path(job_id: &str, task_id: &str) -> Option<String> {
-    let (job, task) = (JobId::new(job_id).ok()?, TaskId::new(task_id).ok()?);
+    let job = JobId::new(job_id).ok()?;
+    let task = TaskId::new(task_id).ok()?;
     let named = match job.as_str().split_once(':') {
         Some((schedule, run)) => !schedule.is_empty() && !run.is_empty() && !run.contains(':'),
         None => true,

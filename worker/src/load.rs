@@ -31,12 +31,14 @@ impl CpuTicks {
         let numbers =
             line.unwrap_or_default().split_whitespace().take(8).map_while(|number| number.parse().ok());
         let numbers: Vec<u64> = numbers.collect();
-        let (all, idle): (u64, u64) = (numbers.iter().sum(), numbers.iter().skip(3).take(2).sum());
+        let all: u64 = numbers.iter().sum();
+        let idle: u64 = numbers.iter().skip(3).take(2).sum();
         CpuTicks { busy: all.saturating_sub(idle), all }
     }
 
     fn percent_since(self, before: CpuTicks) -> u32 {
-        let (busy, all) = (self.busy.saturating_sub(before.busy), self.all.saturating_sub(before.all));
+        let busy = self.busy.saturating_sub(before.busy);
+        let all = self.all.saturating_sub(before.all);
         u32::try_from((busy * 100).checked_div(all).unwrap_or(0).min(100)).unwrap_or(100)
     }
 }
@@ -55,7 +57,8 @@ pub struct LoadReporter {
 
 impl LoadReporter {
     fn load(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
-        let (all_mib, text) = (memory_mib(), std::fs::read_to_string("/proc/meminfo")?);
+        let all_mib = memory_mib();
+        let text = std::fs::read_to_string("/proc/meminfo")?;
         let available =
             available_mib(&text).ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
         let memory = Part { used_mib: all_mib.saturating_sub(available), all_mib };
@@ -68,7 +71,8 @@ impl LoadReporter {
 
     /// Sends a load report to the leader periodically, until the future is dropped.
     pub async fn run(self) {
-        let (mut since, mut told) = (CpuTicks::now().unwrap_or_default(), None);
+        let mut since = CpuTicks::now().unwrap_or_default();
+        let mut told = None;
         loop {
             tokio::time::sleep(LOOK).await;
             let is_heard = self.outgoing.has_current_leader();

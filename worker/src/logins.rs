@@ -53,7 +53,8 @@ impl Logins {
 
     /// Carries out a login request for the node with this root.
     pub async fn carry_out(self: &Arc<Self>, root: &Path, login: Login) -> Result<(), Error> {
-        let (this, root) = (Arc::clone(self), root.to_owned());
+        let this = Arc::clone(self);
+        let root = root.to_owned();
         let done = tokio::task::spawn_blocking(move || {
             let _turn = this.turn.lock();
             this.change(&root, login)
@@ -124,7 +125,8 @@ impl Logins {
     }
 
     fn add(&self, node: &str, name: &str, group: u32, is_admin: bool, terms: &LoginTerms) -> io::Result<()> {
-        let (comment, until) = (self.comment(node, terms.expires), last_day(terms));
+        let comment = self.comment(node, terms.expires);
+        let until = last_day(terms);
         let mut options = vec!["--badname", "--no-log-init", "--create-home", "--shell", "/bin/sh"];
         options.extend(["--comment", &comment, "--expiredate", &until, "--password", "*"]);
         if is_admin {
@@ -174,7 +176,8 @@ impl Logins {
             }
             _ => None,
         };
-        let (user, group) = (user.parse().ok()?, group.parse().ok()?);
+        let user = user.parse().ok()?;
+        let group = group.parse().ok()?;
         Some(PasswdEntry { name: name.to_owned(), user, group, home: home.into(), ours })
     }
 }
@@ -283,7 +286,8 @@ mod tests {
     #[test]
     fn who_was_let_in_to_a_node_before_it_was_made_anew_is_known() {
         let folder = tempfile::tempdir().unwrap();
-        let (home, node) = (folder.path().join("home"), folder.path().join("node"));
+        let home = folder.path().join("home");
+        let node = folder.path().join("node");
         let born = |path: &Path| fs::metadata(path).and_then(|it| it.created());
         fs::create_dir(&home).unwrap();
         let known = PasswdEntry { name: "ann".into(), user: 1, group: 1, home: home.clone(), ours: None };

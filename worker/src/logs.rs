@@ -45,7 +45,8 @@ impl LogUploads {
         let found = found.map_err(|fault| Error::Io(fault.to_string()))?;
         let files = u32::try_from(found.len()).unwrap_or(u32::MAX).saturating_add(1);
 
-        let (uploads, target) = (self.clone(), (container.clone(), directory.clone()));
+        let uploads = self.clone();
+        let target = (container.clone(), directory.clone());
         let first = tokio::spawn(async move { uploads.send(&target.0, &target.1, "node.log", own).await });
         if let Ok(Ok(Err(error))) = tokio::time::timeout(FIRST_WITHIN, first).await
             && !error.is_transient()
@@ -55,9 +56,13 @@ impl LogUploads {
                 shown(&container)
             )));
         }
-        let (uploads, node) = (self.clone(), served.clone());
+        let uploads = self.clone();
+        let node = served.clone();
         tokio::spawn(async move {
-            let (uploads, node, container, directory) = (&uploads, &node, &container, &directory);
+            let uploads = &uploads;
+            let node = &node;
+            let container = &container;
+            let directory = &directory;
             let sent = found.into_iter().map(|name| async move {
                 let sent = match open(node, &name).await {
                     Ok(file) => uploads.send(container, directory, &name.to_string_lossy(), file).await,
@@ -88,7 +93,8 @@ impl LogUploads {
 
 /// Opens a log safely: a task may have replaced the file since it was listed.
 async fn open(node: &Served, name: &Path) -> io::Result<File> {
-    let (packs, name) = (Arc::clone(&node.packs), name.to_string_lossy().into_owned());
+    let packs = Arc::clone(&node.packs);
+    let name = name.to_string_lossy().into_owned();
     let opened = tokio::task::spawn_blocking(move || NodeFiles::open(&packs)?.open_file(&name)).await;
     Ok(opened.map_err(io::Error::other)?.map_err(io::Error::other)?.0)
 }

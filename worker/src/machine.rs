@@ -151,8 +151,10 @@ impl Machine {
     pub fn seat(&self, holder: Holder, wanted: &Resources) -> Seat {
         let mut parts = self.parts.lock();
         let number = (1..).find(|number| !parts.numbers.contains(number)).unwrap_or(1);
-        let (cores, gpus) = (parts.cores.choose(wanted.cores), parts.gpus.choose(wanted.gpus));
-        let (lacks_gpus, gpus) = (gpus.is_none(), gpus.unwrap_or_default());
+        let cores = parts.cores.choose(wanted.cores);
+        let gpus = parts.gpus.choose(wanted.gpus);
+        let lacks_gpus = gpus.is_none();
+        let gpus = gpus.unwrap_or_default();
         parts.enter(Seat {
             machine: self.clone(),
             holder,
@@ -270,7 +272,8 @@ mod tests {
         let machine = Machine::this(Some(2));
         assert_eq!(machine.has().gpus, 2);
         let one = Resources { gpus: 1, cores: 1, ..Resources::default() };
-        let (first, second) = (machine.seat(HOLDER, &one), machine.seat(HOLDER, &one));
+        let first = machine.seat(HOLDER, &one);
+        let second = machine.seat(HOLDER, &one);
         let told = |seat: &Seat, name: &str| {
             seat.settings().iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
         };

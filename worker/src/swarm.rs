@@ -163,7 +163,9 @@ impl Bundle {
     /// Bundles the small files among `contents`; `None` if their total is still small.
     pub fn of<'a>(contents: impl Iterator<Item = &'a Manifest>) -> Option<Bundle> {
         let mut hash = blake3::Hasher::new_derive_key("lote 2026-11 bundle of contents");
-        let (mut length, mut chunks, mut seen) = (0, Vec::new(), BTreeSet::new());
+        let mut length = 0;
+        let mut chunks = Vec::new();
+        let mut seen = BTreeSet::new();
         for content in contents.filter(|content| (1..LEAST).contains(&content.length)) {
             // A file this small is a single chunk, unless it was composed from parts.
             if content.tree == Tree::Chunk && seen.insert(content.root) {
@@ -317,7 +319,8 @@ impl Download<'_> {
                 Err(why) => why,
             };
             tracing::info!(?source, %why, "a source of a file failed; trying the next one");
-            let (source, trouble) = (source.clone(), trouble(&why));
+            let source = source.clone();
+            let trouble = trouble(&why);
             self.current = None;
             self.report(source, trouble).await?;
         }

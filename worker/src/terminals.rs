@@ -100,9 +100,11 @@ impl Terminals {
     }
 
     async fn descriptor(&self, key: &str) -> Option<AsyncFd<OwnedFd>> {
-        let (began, mut pause) = (Instant::now(), Duration::from_millis(1));
+        let began = Instant::now();
+        let mut pause = Duration::from_millis(1);
         while began.elapsed() < FOUND_WITHIN {
-            let (keeper, key) = (self.keeper.clone(), key.to_owned());
+            let keeper = self.keeper.clone();
+            let key = key.to_owned();
             let found = tokio::task::spawn_blocking(move || {
                 let found = find(&keeper, &key)?;
                 if let Some(terminal) = &found {
@@ -191,7 +193,8 @@ impl Terminal {
         let descriptor = self.descriptor.wait().await;
         let mut block = vec![0; BLOCK_MAX];
         // Since when the terminal has had no viewer, and how many steps of `ALONE` were taken.
-        let (mut since, mut taken) = (None, 0);
+        let mut since = None;
+        let mut taken = 0;
         loop {
             let (room, alone_since) = {
                 let state = self.state.lock();

@@ -270,7 +270,9 @@ mod tests {
         let of = |identity: &UserIdentity, node: &NodeGrant, name| {
             TaskUsers::Own.of(false, identity, node, name).unwrap().unwrap().credentials
         };
-        let (p1, p2, other) = (node("P", "n1"), node("p", "n2"), node("q", "n1"));
+        let p1 = node("P", "n1");
+        let p2 = node("p", "n2");
+        let other = node("q", "n1");
         let shared = of(&auto(Pool, NonAdmin), &p1, task(1));
         assert_eq!(shared, of(&auto(Pool, NonAdmin), &p2, task(2)), "all of the pool, on every node");
         let account = account(None);
@@ -291,7 +293,8 @@ mod tests {
     #[test]
     fn a_person_is_themselves_where_that_is_allowed() {
         let person = Person { user: 1_001, group: 100, groups: vec![27], name: "ann".into() };
-        let (node, identity) = (node("p", "n"), UserIdentity::Person(Box::new(person)));
+        let node = node("p", "n");
+        let identity = UserIdentity::Person(Box::new(person));
         let user = TaskUsers::People.of(false, &identity, &node, task(1)).unwrap().unwrap();
         assert_eq!(
             (user.credentials.user, user.credentials.group, &user.groups[..]),
@@ -324,7 +327,8 @@ mod tests {
                 .credentials
                 .user
         };
-        let (ann, plain) = (Owner::named("ann"), UserIdentity::default());
+        let ann = Owner::named("ann");
+        let plain = UserIdentity::default();
         let own = id(TaskUsers::People, &plain, Some(&ann), "p");
         for identity in [auto(AutoUserScope::Task, ElevationLevel::Admin), account(Some((0, 0)))] {
             assert_eq!(id(TaskUsers::Machine, &identity, Some(&ann), "q"), own);
@@ -337,7 +341,8 @@ mod tests {
     #[test]
     fn ids_of_the_machine_and_root_need_leave() {
         let admin = auto(AutoUserScope::Pool, ElevationLevel::Admin);
-        let (node, name) = (node("p", "n"), task(1));
+        let node = node("p", "n");
+        let name = task(1);
         let user = |users: TaskUsers, identity: &UserIdentity| {
             users.of(false, identity, &node, name).map(|user| user.map(|user| user.credentials.user))
         };

@@ -89,7 +89,8 @@ const TRACED: [&[&str]; 6] = [
 fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     let mut toy_ns = None;
     steps.run("baseline: a toy on a plain event loop", || {
-        let (source, program) = (root().join("simulations/baseline/toy.rs"), target().join("toy"));
+        let source = root().join("simulations/baseline/toy.rs");
+        let program = target().join("toy");
         workspace::run(
             Command::new("rustc").args(["--edition", "2024", "-O", "-o"]).arg(&program).arg(source),
         )?;
@@ -111,7 +112,9 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
             anyhow::ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
             let sweep: Value = serde_json::from_str(&text).context("it printed no JSON")?;
             let figure = |name: &str| sweep[name].as_f64().with_context(|| format!("it printed no `{name}`"));
-            let (simulated, cpu, events) = (figure("virtualSeconds")?, figure("cpuSeconds")?, figure("events")?);
+            let simulated = figure("virtualSeconds")?;
+            let cpu = figure("cpuSeconds")?;
+            let events = figure("events")?;
             let event_ns = cpu * 1e9 / events;
             println!(
                 "{simulated} simulated seconds in {cpu:.1} s of CPU: {:.0} for each; {events} events of {event_ns:.0} ns, \
@@ -130,7 +133,8 @@ fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
         let output = Command::new(path.with_file_name("lote-sim")).arg("sim").args(arguments).output();
         output.with_context(|| format!("could not start `{}`", path.display()))
     };
-    let (debug, optimised) = (print(&target().join("debug/lote"))?, print(optimised)?);
+    let debug = print(&target().join("debug/lote"))?;
+    let optimised = print(optimised)?;
     let text = String::from_utf8_lossy(&optimised.stdout);
     anyhow::ensure!(text.contains("trace "), "it tells no trace: {text}");
     anyhow::ensure!(debug.stdout == optimised.stdout, "{}\n{text}", String::from_utf8_lossy(&debug.stdout));

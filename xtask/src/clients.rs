@@ -137,9 +137,12 @@ fn version_of(python: &str) -> Result<String> {
         .with_context(|| format!("there is no `{python}`; LOTE_PYTHON may name another"))?;
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let mut words = text.split(' ');
-    let (version, major, minor) = (words.next(), words.next(), words.next());
+    let version = words.next();
+    let major = words.next();
+    let minor = words.next();
     let number = |word: Option<&str>| word.and_then(|word| word.parse::<u32>().ok()).unwrap_or(0);
-    let (major, minor) = (number(major), number(minor));
+    let major = number(major);
+    let minor = number(minor);
     if (major, minor) < (3, 10) {
         bail!("`{python}` is Python {text:?}; the client packages need 3.10 or newer");
     }
@@ -207,7 +210,8 @@ impl Others {
 
 /// Builds the program of `tests/clients/rust`, apart from the workspace.
 fn rust_client() -> Result<PathBuf> {
-    let (manifest, folder) = (root().join("tests/clients/rust/Cargo.toml"), target().join("clients/rust"));
+    let manifest = root().join("tests/clients/rust/Cargo.toml");
+    let folder = target().join("clients/rust");
     let mut build = cargo();
     build
         .args(["build", "--quiet", "--locked", "--manifest-path"])
@@ -233,7 +237,8 @@ fn is_here(program: &str) -> bool {
 
 /// Installs the packages of the lock file, unless they are already installed.
 fn javascript_packages() -> Result<PathBuf> {
-    let (from, folder) = (root().join("tests/clients/js"), target().join("clients/js"));
+    let from = root().join("tests/clients/js");
+    let folder = target().join("clients/js");
     fs::create_dir_all(&folder).with_context(|| format!("could not make {}", folder.display()))?;
     let lock = "package-lock.json";
     let pinned = fs::read_to_string(from.join(lock)).context("could not read the lock file")?;

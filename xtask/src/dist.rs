@@ -25,7 +25,8 @@ pub fn program() -> PathBuf {
 /// Builds the optimised binary, and returns whether the build succeeded.
 pub fn run(steps: &mut Steps) -> bool {
     let folder = target().join("recorded");
-    let (counts, merged) = (folder.join("counts"), folder.join("lote.profdata"));
+    let counts = folder.join("counts");
+    let merged = folder.join("lote.profdata");
     let mut counting = PathBuf::new();
     steps.run("build that counts", || {
         merger()?; // Before the minutes that the build takes.

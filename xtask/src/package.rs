@@ -178,7 +178,8 @@ fn wheel(folder: &Path, tree: &Path) -> Result<()> {
 
 /// Writes the container build context. Reuses the last stage of `deploy/Containerfile`, so that the image is defined only once.
 fn container(folder: &Path, tree: &Path) -> Result<()> {
-    let (context, file) = (folder.join("container"), read(&root().join("deploy/Containerfile"))?);
+    let context = folder.join("container");
+    let file = read(&root().join("deploy/Containerfile"))?;
     let (_, image) = file.rsplit_once("\nFROM ").context("deploy/Containerfile: there is no second FROM")?;
     let built = "--from=build /lote/target/dist/lote /lote/target/dist/lote-sim";
     ensure!(image.contains(built), "deploy/Containerfile copies other programs than `{built}`");

@@ -125,7 +125,8 @@ impl Pytest {
     }
 
     fn start(&self, arguments: &[String]) -> Result<(i32, Report)> {
-        let (report, notes) = (scratch("report.json"), scratch("notes.txt"));
+        let report = scratch("report.json");
+        let notes = scratch("notes.txt");
         for file in [&report, &notes] {
             fs::write(file, "").with_context(|| format!("could not write {}", file.display()))?;
         }
@@ -159,7 +160,8 @@ impl Report {
             bail!("{test} failed and gets no second try: {why}");
         }
         let tests: Vec<&str> = self.failed.keys().map(String::as_str).collect();
-        let (count, names) = (tests.len(), tests.join(", "));
+        let count = tests.len();
+        let names = tests.join(", ");
         ensure!(self.is_complete || count == 0, "pytest stopped early, after these tests failed: {names}");
         ensure!(count <= SECOND_TRIES_MAX, "{count} tests failed, too many for a second try: {names}");
         Ok(tests)

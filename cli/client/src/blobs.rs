@@ -149,7 +149,8 @@ impl Client {
         id: &str,
         block: Vec<u8>,
     ) -> anyhow::Result<()> {
-        let (target, query) = (format!("/{container}/{}", path(name)), [("blockid", id), ("comp", "block")]);
+        let target = format!("/{container}/{}", path(name));
+        let query = [("blockid", id), ("comp", "block")];
         self.with_headers(Method::PUT, &target, &query, Some(block.into()), &[]).await.map(drop)
     }
 
@@ -162,8 +163,8 @@ impl Client {
         headers: &[(&str, &str)],
     ) -> anyhow::Result<String> {
         let list: String = ids.iter().map(|id| format!("<Latest>{id}</Latest>")).collect();
-        let (target, list) =
-            (format!("/{container}/{}", path(name)), format!("<BlockList>{list}</BlockList>").into_bytes());
+        let target = format!("/{container}/{}", path(name));
+        let list = format!("<BlockList>{list}</BlockList>").into_bytes();
         let answer = self
             .with_headers(Method::PUT, &target, &[("comp", "blocklist")], Some(list.into()), headers)
             .await?;
@@ -254,7 +255,8 @@ impl Client {
 
     /// All entries of a list, page by page.
     async fn entries(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Vec<blob_list::Entry>> {
-        let (mut all, mut marker) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut marker = String::new();
         loop {
             let mut query: BTreeMap<&str, &str> = query.iter().copied().chain([("comp", "list")]).collect();
             if !marker.is_empty() {

@@ -138,8 +138,11 @@ impl Coordinators {
     where
         F: Future<Output = anyhow::Result<T>>,
     {
-        let (began, mut pauses) = (Instant::now(), PAUSES_MS.into_iter());
-        let (mut tried, mut is_any_busy, mut kept) = (0, false, None);
+        let began = Instant::now();
+        let mut pauses = PAUSES_MS.into_iter();
+        let mut tried = 0;
+        let mut is_any_busy = false;
+        let mut kept = None;
         loop {
             if repeat == Repeat::Never {
                 self.choose().await;
@@ -360,7 +363,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_passes_over_busy_and_frozen_coordinators_and_stays_with_the_one_that_answers() {
-        let (busy, frozen) = (Mock::start(|_| Some(BUSY)).await, Mock::start(|_| None).await);
+        let busy = Mock::start(|_| Some(BUSY)).await;
+        let frozen = Mock::start(|_| None).await;
         let good = Mock::start(|_| Some(OK)).await;
         let client = client_of_all(&[&busy.endpoint, &frozen.endpoint, &good.endpoint]).unwrap();
         for _ in 0..2 {
@@ -371,7 +375,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_is_not_sent_to_a_frozen_coordinator() {
-        let (frozen, good) = (Mock::start(|_| None).await, Mock::start(|_| Some(OK)).await);
+        let frozen = Mock::start(|_| None).await;
+        let good = Mock::start(|_| Some(OK)).await;
         client_of_all(&[&frozen.endpoint, &good.endpoint]).unwrap().post("/pools", &json!({})).await.unwrap();
         assert_eq!([&frozen, &good].map(|mock| mock.got("POST /pools")), [0, 1]);
     }
@@ -395,7 +400,8 @@ mod tests {
             Some(if is_rest { "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nef" } else { BUSY })
         })
         .await;
-        let (mut length, mut out) = (0, Vec::new());
+        let mut length = 0;
+        let mut out = Vec::new();
         let client = client_of_all(&[&cut.endpoint, &rest.endpoint]).unwrap();
         client.get_after("/file", &mut length, &mut out).await.unwrap();
         assert_eq!((length, out.as_slice()), (6, &b"abcdef"[..]));

@@ -37,8 +37,10 @@ pub fn setting(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<Str
 
 /// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob endpoints include the account's name.
 pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interfaces>> {
-    let (batch, blob) = (setting(env, "AZURE_BATCH_ENDPOINT")?, setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?);
-    let (account, mut all) = (setting(env, "AZURE_BATCH_ACCOUNT")?, vec![Interfaces { batch, blob }]);
+    let batch = setting(env, "AZURE_BATCH_ENDPOINT")?;
+    let blob = setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?;
+    let account = setting(env, "AZURE_BATCH_ACCOUNT")?;
+    let mut all = vec![Interfaces { batch, blob }];
     for pair in env.get(OTHERS).into_iter().flat_map(|others| others.split_whitespace()) {
         let urls = pair.split_once(',');
         let (batch, blob) = urls.with_context(|| format!("{OTHERS} has `{pair}`, not BATCH_URL,BLOB_URL"))?;
@@ -66,7 +68,8 @@ pub fn settings(
     account: &Account,
     endpoints: &Endpoints,
 ) -> anyhow::Result<Vec<(&'static str, String)>> {
-    let (name, key) = (account.name.clone(), account.key.clone());
+    let name = account.name.clone();
+    let key = account.key.clone();
     let protocol = if endpoints.ca_file.is_some() { "https" } else { "http" };
     let connection = format!(
         "DefaultEndpointsProtocol={protocol};AccountName={name};AccountKey={key};BlobEndpoint={};",
@@ -120,7 +123,8 @@ pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String
 
 /// The error message for an unreadable `lote.env`, with the cause and a remedy.
 fn unreadable(path: &Path, error: &std::io::Error) -> String {
-    let (folder, file) = (path.parent().unwrap_or(path).display(), path.display());
+    let folder = path.parent().unwrap_or(path).display();
+    let file = path.display();
     if error.kind() != std::io::ErrorKind::NotFound {
         return format!("cannot read {file}: {error}");
     }

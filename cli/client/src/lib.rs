@@ -226,7 +226,8 @@ impl Client {
 
     /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or has lost its majority.
     pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
-        let (began, mut is_said) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut is_said = false;
         loop {
             let error = match self.get_bytes(path).await {
                 Ok(bytes) => {
@@ -251,7 +252,8 @@ impl Client {
 
     /// Fetches up to `most` elements of a list, page by page.
     pub async fn list(&self, path: &str, most: usize) -> anyhow::Result<Vec<Value>> {
-        let (mut all, mut next) = (Vec::new(), Some(path.to_owned()));
+        let mut all = Vec::new();
+        let mut next = Some(path.to_owned());
         while let Some(path) = next.filter(|_| all.len() < most) {
             let mut page = self.get(&path).await?;
             if let Value::Array(elements) = page["value"].take() {
@@ -265,7 +267,8 @@ impl Client {
 
     /// Streams a file to `out` from the offset `bytes`, and advances `bytes`. An interrupted transfer resumes at that offset.
     pub async fn get_after(&self, path: &str, bytes: &mut u64, out: &mut impl Write) -> anyhow::Result<()> {
-        let (first, mut fruitless) = (*bytes, 0);
+        let first = *bytes;
+        let mut fruitless = 0;
         loop {
             let before = *bytes;
             let mut answer = match self.open(path, (before > 0).then(|| format!("bytes={before}-"))).await {
@@ -357,7 +360,8 @@ impl Client {
         body: Option<Vec<u8>>,
         repeat: Repeat,
     ) -> anyhow::Result<Vec<u8>> {
-        let (method, body) = (&method, &body);
+        let method = &method;
+        let body = &body;
         let call = |there: Interfaces| async move {
             let whole = async {
                 let response = send(&there, self.request(&there, method, path, body.clone(), None)).await?;

@@ -159,7 +159,8 @@ mod tests {
                 .map(|person| person.is_some())
                 .map_err(|error| error.to_string())
         };
-        let (ann, own) = (host("a", "worker", Some("1001 ann")), host("b", "own", None));
+        let ann = host("a", "worker", Some("1001 ann"));
+        let own = host("b", "own", None);
         assert_eq!(find(std::slice::from_ref(&ann), 1_001), Ok(false));
         assert!(find(std::slice::from_ref(&ann), 1_002).unwrap_err().contains("as ann, not as you"));
         assert_eq!(find(&[ann, own], 1_002), Ok(false));

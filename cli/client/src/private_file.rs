@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn keys_are_written_for_their_owner_whatever_was_left_there() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, left) = (dir.path().join("ready"), dir.path().join("ready.new"));
+        let path = dir.path().join("ready");
+        let left = dir.path().join("ready.new");
         fs::write(&left, "of an earlier start").unwrap();
         fs::set_permissions(&left, fs::Permissions::from_mode(0o666)).unwrap();
         let others = File::open(&left).unwrap();

@@ -46,7 +46,8 @@ impl Client {
 
     /// Cancels the jobs that match a filter and that the caller may change.
     pub async fn cancel(&self, filter: JobFilter) -> anyhow::Result<Cancelled> {
-        let (mut request, mut all) = (Cancellation { filter, after: None }, Cancelled::default());
+        let mut request = Cancellation { filter, after: None };
+        let mut all = Cancelled::default();
         // Retry only a filter by job numbers: a delayed duplicate of any other filter could cancel newer jobs.
         let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
         loop {

@@ -51,7 +51,8 @@ pub fn detail_of(error: &anyhow::Error) -> &str {
 
 /// Formats the error of one item in a bulk response: its detail and its code.
 pub fn said(error: &Value) -> String {
-    let (code, message) = (error["code"].as_str().unwrap_or_default(), message_of(error));
+    let code = error["code"].as_str().unwrap_or_default();
+    let message = message_of(error);
     let detail = detail(code, &message);
     format!("{} ({code})", if detail.is_empty() { &message } else { detail })
 }

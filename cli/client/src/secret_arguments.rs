@@ -49,7 +49,8 @@ pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
 
 /// Splits an option's value from the other arguments. Words after `--` belong to the task's command.
 fn take_argument(arguments: &[OsString], option: &str) -> Option<(OsString, Vec<OsString>)> {
-    let (mut found, mut others) = (None, Vec::new());
+    let mut found = None;
+    let mut others = Vec::new();
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         let joined = || word.to_str()?.strip_prefix(option)?.strip_prefix('=');

@@ -84,7 +84,8 @@ impl Client {
 impl Receiver {
     /// Like [`Receiver::next`], but gives up on a frozen coordinator within seconds, so that the caller can fail over.
     pub async fn next_or_leave(&mut self) -> anyhow::Result<Received> {
-        let (coordinators, from) = (Arc::clone(&self.coordinators), self.from.clone());
+        let coordinators = Arc::clone(&self.coordinators);
+        let from = self.from.clone();
         let next = coordinators.watched(&from, true, self.next()).await;
         next.inspect_err(|_| coordinators.leave(&from))
     }

@@ -219,7 +219,8 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     if let Some(slots) = create.slots.or(create.multi_node.then_some(1)) {
         pool["taskSlotsPerNode"] = json!(slots);
     }
-    let (size, slots) = (cell(&pool["vmSize"]), pool["taskSlotsPerNode"].as_u64().unwrap_or(1));
+    let size = cell(&pool["vmSize"]);
+    let slots = pool["taskSlotsPerNode"].as_u64().unwrap_or(1);
     ensure!(
         slots <= u64::from(sizes.slots_max(&size)),
         "a node of size {size} has at most {} slots, four for each core; got {slots}",
@@ -267,7 +268,8 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
             let count = |kind: &str| found[format!("{of}{kind}Nodes")].as_u64().unwrap_or(0);
             count("Dedicated") + count("LowPriority")
         };
-        let (has, wanted) = (sum("current"), sum("target"));
+        let has = sum("current");
+        let wanted = sum("target");
         if !waits {
             let text = match found["vmSize"] == WHOLE_MACHINE {
                 true => {
@@ -311,7 +313,8 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
         let nodes = client.list(&format!("/pools/{}/nodes", part(pool)), usize::MAX).await?;
         let is = |node: &Value, states: &[&str]| states.iter().any(|state| node["state"] == *state);
         if let Some(node) = nodes.iter().find(|node| is(node, &["starttaskfailed", "unusable"])) {
-            let (id, info) = (cell(&node["id"]), &node["startTaskInfo"]);
+            let id = cell(&node["id"]);
+            let info = &node["startTaskInfo"];
             let error = &node["errors"][0]["code"];
             let why = if error.is_null() { &info["failureInfo"]["code"] } else { error };
             let next = format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");

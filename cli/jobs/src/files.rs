@@ -199,7 +199,8 @@ impl Files {
 
     /// Returns the files' hashes in the format of `sha256sum`, and the number of files. Blocking.
     pub fn sums(&self) -> anyhow::Result<(String, usize)> {
-        let (mut sums, mut count) = (String::new(), 0);
+        let mut sums = String::new();
+        let mut count = 0;
         // Names that end in a slash are empty folders.
         for (name, content) in self.by_name.iter().filter(|(name, _)| !name.ends_with('/')) {
             ensure!(can_be_listed(name), "{name:?} cannot go along with --here; give it another name");
@@ -273,7 +274,8 @@ impl Files {
         let known = known(client, &container).await?;
         let bar = ProgressBar::new(missing.iter().map(|(_, (_, facts))| facts.length).sum());
         bar.set_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes} sent")?);
-        let (target, bar_) = (&container, &bar);
+        let target = &container;
+        let bar_ = &bar;
         let sent = stream::iter(missing).map(|(name, (content, facts))| {
             let from = known.get(&facts);
             async move {

@@ -36,7 +36,8 @@ pub async fn announce(
 
 /// Polls `url` until it answers. After the start-up timeout, returns the reason why it is not ready.
 async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
-    let (mut unreachable, mut said) = (None, String::new());
+    let mut unreachable = None;
+    let mut said = String::new();
     let answers = async {
         loop {
             match http.get(url).send().await {

@@ -344,7 +344,8 @@ fn fill(folder: &Folder, source: &Path, list: &List, cluster: &Cluster) -> anyho
 
 /// Copies and verifies the chunks that the manifests refer to.
 fn copy_content(from: &Path, to: &Path, manifests: &[Manifest]) -> anyhow::Result<()> {
-    let (from, to) = (ChunkStore::open(from)?, ChunkStore::open(to)?);
+    let from = ChunkStore::open(from)?;
+    let to = ChunkStore::open(to)?;
     let mut needed = BTreeSet::new();
     for manifest in manifests {
         references(&from, manifest, &mut |id| {

@@ -236,7 +236,8 @@ pub fn local_addresses() -> Vec<IpAddr> {
 fn neighbours(routes: &str) -> Vec<Ipv4Addr> {
     let network = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        let (device, network) = (fields.next()?.to_owned(), fields.next()?);
+        let device = fields.next()?.to_owned();
+        let network = fields.next()?;
         let network = u32::from_be(u32::from_str_radix(network, 16).ok()?);
         Some((!Path::new("/sys/class/net").join(device).join("device").exists(), network))
     };

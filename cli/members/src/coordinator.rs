@@ -202,7 +202,8 @@ fn joinable(
     facts: &SavedCoordinator,
 ) -> anyhow::Result<Joinable> {
     let bound = [settings.batch_bind, settings.blob_bind, settings.p2p_bind, settings.join_bind];
-    let (advertise, domain) = (settings.advertise.as_deref(), settings.domain.as_deref());
+    let advertise = settings.advertise.as_deref();
+    let domain = settings.domain.as_deref();
     let names = cluster::certificate_names(advertise, domain, &bound, &settings.certificate_names);
     Ok(Joinable {
         settings: facts.settings(),

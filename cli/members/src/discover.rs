@@ -37,7 +37,8 @@ async fn look_around(
     // Use a throwaway identity, because this machine is not a member yet.
     let config = Config::new(Identity::ephemeral(), vec![multiaddr("0.0.0.0", 0)]);
     let network = Network::start(Config { discover: true, ..config }).await?;
-    let (mut looks, mut tried) = (0, BTreeSet::new());
+    let mut looks = 0;
+    let mut tried = BTreeSet::new();
     let ports: BTreeSet<&str> =
         token.addresses.iter().filter_map(|address| Some(address.rsplit_once(':')?.1)).collect();
     let answer = loop {

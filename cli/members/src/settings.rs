@@ -206,7 +206,8 @@ impl UpArguments {
     pub(crate) fn resolve_with_ports(self, choose_port: impl Fn(u16) -> u16) -> anyhow::Result<UpSettings> {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
-        let (advertise, join_port) = (self.advertise.or(file.advertise), self.join_port.or(file.join_port));
+        let advertise = self.advertise.or(file.advertise);
+        let join_port = self.join_port.or(file.join_port);
         anyhow::ensure!(
             allows_join || (advertise.is_none() && join_port.is_none()),
             "--advertise and --join-port are for other machines; add --allow-join"

@@ -38,7 +38,8 @@ impl Temporary {
         let folder =
             folder.with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
         // Lock the marker before giving it its final name, so that no other run mistakes this folder for abandoned.
-        let (new, mark) = (folder.path().join("temporary.new"), folder.path().join(MARK));
+        let new = folder.path().join("temporary.new");
+        let mark = folder.path().join(MARK);
         let lock = lock_new(&new).and_then(|lock| fs::rename(&new, &mark).map(|()| lock));
         let lock = lock.with_context(|| format!("locking {}", mark.display()))?;
         let sweeper = thread::Builder::new().name("sweeper".to_owned()).spawn(move || sweep(&place));
@@ -143,7 +144,9 @@ mod tests {
             fs::write(folder.join("workers/0/keeper/lock"), "").unwrap();
             folder
         };
-        let (abandoned, running, foreign) = (make("lote-a"), make("lote-b"), make("lote-c"));
+        let abandoned = make("lote-a");
+        let running = make("lote-b");
+        let foreign = make("lote-c");
         drop(lock_new(&abandoned.join(MARK)).unwrap());
         let _lock = lock_new(&running.join(MARK)).unwrap();
         let other = make("other");

@@ -257,8 +257,8 @@ fn heading(styles: &Styles, title: &str) -> String {
 
 /// Builds the template of `lote --help`, because clap cannot group commands.
 fn template(root: &Command) -> StyledStr {
-    let (styles, mut text) =
-        (root.get_styles(), "{about-with-newline}\n{usage-heading} {usage}\n".to_owned());
+    let styles = root.get_styles();
+    let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     let literal = styles.get_literal();
     for (title, names) in COMMANDS {
         write!(text, "\n{}\n", heading(styles, title)).expect("text grows");

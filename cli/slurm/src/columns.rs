@@ -20,7 +20,8 @@ pub fn fit(text: &str, width: usize, is_right: bool) -> String {
 
 /// Parses a format such as `%.18i %t|%10j`. The error holds the letter of an unknown field.
 pub fn of_format<T>(format: &str, field: impl Fn(char) -> Option<T>) -> Result<Vec<Piece<T>>, char> {
-    let (mut pieces, mut text) = (Vec::new(), String::new());
+    let mut pieces = Vec::new();
+    let mut text = String::new();
     let mut letters = format.chars().peekable();
     while let Some(letter) = letters.next() {
         if letter != '%' {

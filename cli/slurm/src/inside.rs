@@ -35,7 +35,8 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     command.args(arguments);
     // Drop inherited Slurm variables, because they may describe another job.
     for (name, value) in std::env::vars_os() {
-        let (text, value) = (name.to_string_lossy(), value.to_string_lossy());
+        let text = name.to_string_lossy();
+        let value = value.to_string_lossy();
         if variables::is_of_a_job(&text) || (order.nodes > 1 && variables::is_for_one_node(&text, &value)) {
             command.env_remove(&name);
         }

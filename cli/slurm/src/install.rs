@@ -72,7 +72,8 @@ mod tests {
     #[test]
     fn links_replace_their_own_kind_alone() {
         let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (Path::new("/old/lote"), Path::new("/new/lote"));
+        let old = Path::new("/old/lote");
+        let new = Path::new("/new/lote");
         for program in [old, new, new] {
             place(folder.path(), program).unwrap();
             assert_eq!(fs::read_link(folder.path().join("sbatch")).unwrap(), program);

@@ -87,7 +87,8 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
         let script = Script::of_words("salloc", "while :; do sleep 86400; done", vec!["no-shell".to_owned()]);
         return Ok(Allocation { command: "salloc", call, script, mode: Mode::Detached });
     }
-    let (is_shell, mut words) = (call.operands.is_empty(), call.operands.clone());
+    let is_shell = call.operands.is_empty();
+    let mut words = call.operands.clone();
     words.extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
     let mode = match terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
         true => Mode::Terminal,

@@ -168,8 +168,9 @@ async fn list(call: Call) -> anyhow::Result<String> {
     if call.has("helpformat") {
         return Ok(table::names(COLUMNS));
     }
-    let (mut table, style, mut selection) =
-        (new_table(&call)?, Style::of(&call)?, Selection::of_call(&call, [])?);
+    let mut table = new_table(&call)?;
+    let style = Style::of(&call)?;
+    let mut selection = Selection::of_call(&call, [])?;
     let is_json = json::is_wanted(&call)?;
     let now = clock::wall().0;
     let time = |name: &str| {
@@ -179,7 +180,8 @@ async fn list(call: Call) -> anyhow::Result<String> {
     };
     let since =
         time("starttime")?.or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
-    let (since, until) = (since.unwrap_or(0), time("endtime")?.unwrap_or(u64::MAX));
+    let since = since.unwrap_or(0);
+    let until = time("endtime")?.unwrap_or(u64::MAX);
     let client = call::client()?;
     let is_of_all = call.has("allusers") || !selection.ids.is_empty() || user::own().0 == 0;
     if selection.filter.users.is_empty() && !is_of_all {
@@ -250,7 +252,9 @@ fn of_either(row: &Row, name: &str, (elapsed, cpus): (u64, u32), (cpu_ms, kernel
 }
 
 fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
-    let (job, order, task) = (&row.job, &row.job.order, &row.task);
+    let job = &row.job;
+    let order = &row.job.order;
+    let task = &row.task;
     let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
     let limit = |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
     match name {
@@ -298,7 +302,8 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
 }
 
 fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
-    let (record, peak) = (&step.record, step.peak_kib.map(|kib| style.units.measured(kib)));
+    let record = &step.record;
+    let peak = step.peak_kib.map(|kib| style.units.measured(kib));
     let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
     // Only the largest process is measured, so omit memory from the mean and the sum of several tasks.
     let usage = |cpu: Option<String>, has_memory: bool| {
@@ -342,7 +347,8 @@ mod tests {
     fn printed(line: &str) -> String {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let call = COMMAND.read(&words, false).unwrap();
-        let (mut table, style) = (new_table(&call).unwrap(), Style::default());
+        let mut table = new_table(&call).unwrap();
+        let style = Style::default();
         for row in queue(&json!([array()])).rows(false) {
             table.add(|name| of_job(&row, &[], name, &style));
             for step in steps::reported(&row).iter().filter(|_| !call.has("allocations")) {

@@ -267,7 +267,8 @@ async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
 }
 
 fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
-    let (job, order) = (&row.job, &row.job.order);
+    let job = &row.job;
+    let order = &row.job.order;
     let style = Style { clock: clock.clone(), ..Style::default() };
     let field = |name: &str| value(row, name, &style);
     let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| clock.write(at));

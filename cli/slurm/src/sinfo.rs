@@ -146,8 +146,9 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
 
 /// The partitions that the options select, each with its selected nodes.
 fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>>, String> {
-    let (wanted, list, states) =
-        (call.all("partition"), call.get("nodes").unwrap_or_default(), call.all("states"));
+    let wanted = call.all("partition");
+    let list = call.get("nodes").unwrap_or_default();
+    let states = call.all("states");
     let names = hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
     let is_wanted = |host: &&Host| {
         (names.is_empty() || names.contains(&host.host))

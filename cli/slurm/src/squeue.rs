@@ -206,7 +206,8 @@ async fn list(mut call: Call) -> Result<String, End> {
     let failed = |error: anyhow::Error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)));
     let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
     call.add_defaults(&VARIABLES, lote_steps::environment::variable);
-    let (pieces, style) = (pieces(&call)?, Style::of(&call)?);
+    let pieces = pieces(&call)?;
+    let style = Style::of(&call)?;
     let ids = call.get("steps").into_iter().chain(call.operands.iter().map(String::as_str));
     let mut selection = Selection::of_call(&call, ids).map_err(wrong)?;
     if call.has("start") {
@@ -332,7 +333,8 @@ fn table(rows: &[Row], pieces: &[Piece<Field>], has_header: bool, style: &Style)
 }
 
 pub fn value(row: &Row, name: &str, style: &Style) -> String {
-    let (job, order) = (&row.job, &row.job.order);
+    let job = &row.job;
+    let order = &row.job.order;
     let none = || "(null)".to_owned();
     let label = |label: &Option<String>| label.clone().unwrap_or_else(none);
     let time = |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.clock.write(at));
@@ -440,7 +442,9 @@ pub fn uid(row: &Row) -> u32 {
 
 /// The job's resources in Slurm's TRES format: `cpu=2,mem=4G,node=1,billing=2,gres/gpu=1`.
 pub fn tres(row: &Row, units: Units) -> String {
-    let (cpus, nodes, gpus) = (row.cpus(), row.nodes(), row.total().gpus);
+    let cpus = row.cpus();
+    let nodes = row.nodes();
+    let gpus = row.total().gpus;
     let memory = if row.memory_kib() > 0 {
         format!("mem={},", units.requested(row.memory_kib()))
     } else {

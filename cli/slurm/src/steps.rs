@@ -138,7 +138,8 @@ pub fn reported(row: &Row) -> Vec<Step> {
 
 /// Fetches the steps of each row, and warns about machines that do not answer.
 pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
-    let (silent, failed) = (RefCell::new(BTreeSet::new()), RefCell::new(BTreeSet::new()));
+    let silent = RefCell::new(BTreeSet::new());
+    let failed = RefCell::new(BTreeSet::new());
     let one = async |row: &Row| {
         let is_only_in_log = row.task.steps == Some(ReportedSteps::OnlyInLog);
         // The cluster reveals `work_dir` only for jobs from Slurm's commands that the caller may read.

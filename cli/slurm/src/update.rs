@@ -146,7 +146,9 @@ fn failed(why: impl std::fmt::Display) -> End {
 
 /// Drains or resumes hosts, as in `NodeName=n[1-2] State=DRAIN Reason=fans`.
 async fn update_nodes(words: &[&str]) -> Result<(), End> {
-    let (mut list, mut state, mut reason) = ("", String::new(), None);
+    let mut list = "";
+    let mut state = String::new();
+    let mut reason = None;
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
         match name.to_lowercase().as_str() {

@@ -115,7 +115,10 @@ fn tasks(number: u64) -> String {
 }
 
 async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
-    let (job, task, pool, node) = (form.get("job"), form.get("task"), form.get("pool"), form.get("node"));
+    let job = form.get("job");
+    let task = form.get("task");
+    let pool = form.get("pool");
+    let node = form.get("node");
     let nothing = Value::Null;
     match form.get("what") {
         // Retry all failed tasks, or one failure group.
@@ -137,8 +140,8 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
                 Err(error) if error.code != Code::TaskCompleted => return Err(error),
                 _ => {}
             }
-            let (account, names) =
-                (ask.visitor.caller.account, JobId::new(job).ok().zip(TaskId::new(task).ok()));
+            let account = ask.visitor.caller.account;
+            let names = JobId::new(job).ok().zip(TaskId::new(task).ok());
             let is_over = |cluster: &Cluster| {
                 let found = names
                     .as_ref()
@@ -213,7 +216,8 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("The node is starting.")
         }
         "pool-resize" => {
-            let (dedicated, low) = (form.number("dedicated")?, form.number("low")?);
+            let dedicated = form.number("dedicated")?;
+            let low = form.number("low")?;
             let body = json!({ "targetDedicatedNodes": dedicated, "targetLowPriorityNodes": low });
             resize(ask, pool, &body).await?;
             Said::here("It is being resized.")

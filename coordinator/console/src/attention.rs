@@ -115,9 +115,13 @@ impl JobProblems {
 
 /// Returns the alerts about failed jobs and about blocked jobs. Considers only jobs that the visitor may change.
 async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
-    let (engine, caller, veil) = (&ask.console.api.engine, &ask.visitor.caller, SpecRedaction::of(ask));
+    let engine = &ask.console.api.engine;
+    let caller = &ask.visitor.caller;
+    let veil = SpecRedaction::of(ask);
     let who: Who = engine.read(|cluster| caller.who(cluster));
-    let (mut jobs, mut seen, mut looked_at) = (JobProblems::default(), None, 0);
+    let mut jobs = JobProblems::default();
+    let mut seen = None;
+    let mut looked_at = 0;
     let looking = engine.by_turns(|cluster, turn| {
         for job in after(cluster, caller.account, Order::OpenFirst, seen) {
             if looked_at == JOBS_LOOKED_AT {

@@ -59,7 +59,8 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
         let parts = form.all("task").chain(written).map(|part| Part::read(cluster, job, part));
         Ok::<_, Error>((job, parts.collect::<Result<Vec<Part>, Error>>()?))
     })?;
-    let (mut from, mut chosen) = (None, Vec::new());
+    let mut from = None;
+    let mut chosen = Vec::new();
     let looking = engine.by_turns(|cluster, turn| {
         for task in cluster.latest_tasks(job, from.clone().as_ref()) {
             let task = runs::first(cluster, job, &task.id).unwrap_or(task);

@@ -45,7 +45,9 @@ fn is_folder(name: &str) -> bool {
 /// Asks the user to confirm the deletion of the file or folder in the address.
 pub async fn page(ask: &PageRequest, address: &Address, container: &str) -> Page {
     let name = address.get("name");
-    let (mut files, mut bytes, mut marker) = (0, 0, String::new());
+    let mut files = 0;
+    let mut bytes = 0;
+    let mut marker = String::new();
     loop {
         let (found, next) = some(ask, container, name, &marker);
         let meant = found.iter().filter(|(found, _)| is_folder(name) || found == name);
@@ -79,7 +81,8 @@ fn counted(files: u64) -> String {
 }
 
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
-    let (container, name) = (form.get("container"), form.get("name"));
+    let container = form.get("container");
+    let name = form.get("name");
     if !ask.has_container(Right::Change, container) {
         let who = ask.console.api.engine.read(|cluster| ask.visitor.caller.who(cluster));
         let why = refusal(&who, Right::Change, Thing::Container(container), None);

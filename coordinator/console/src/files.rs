@@ -157,7 +157,8 @@ async fn read(
     names: &[&str],
     part: &Part,
 ) -> Result<HttpResponse, Error> {
-    let (nothing, plain) = (Value::Null, HeaderMap::new());
+    let nothing = Value::Null;
+    let plain = HeaderMap::new();
     let found = ask.perform_with(look, names, &nothing, (Query::default(), &plain)).await?;
     let Body::File { length, .. } = found.body else { return Ok(HttpResponse::NotFound().finish()) };
     let from = match part.from {

@@ -21,7 +21,8 @@ fn job_found(job: &JobRecord) -> (String, String) {
 }
 
 fn task_found(ask: &PageRequest, (job, task): (JobId, TaskId)) -> (String, String) {
-    let (job, task) = (job.as_str(), task.as_str());
+    let job = job.as_str();
+    let task = task.as_str();
     (format!("task {} of {job}", inputs::name_by_id(ask, job, task)), link(&["jobs", job, task]))
 }
 
@@ -40,7 +41,9 @@ fn is_match(ask: &PageRequest, cluster: &Cluster, job: &JobRecord, wanted: &str)
 /// Finds the jobs that match `wanted`, and the tasks with exactly that name.
 async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
     let task = TaskId::new(wanted).ok();
-    let (mut jobs, mut tasks, mut seen) = (SearchHits::new(), Vec::new(), None);
+    let mut jobs = SearchHits::new();
+    let mut tasks = Vec::new();
+    let mut seen = None;
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let after: Option<JobId> = seen.take();
         for job in cluster.jobs(ask.visitor.caller.account, after.as_ref()) {
@@ -87,7 +90,8 @@ async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
 /// Renders the search results.
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let wanted = address.get("q").trim().to_lowercase();
-    let (mut found, mut has_more) = (SearchHits::new(), false);
+    let mut found = SearchHits::new();
+    let mut has_more = false;
     if !wanted.is_empty() {
         // Look up a query of the form `job task` or `job/task` as a task.
         let named = ask.console.api.engine.read(|cluster| {

@@ -104,7 +104,9 @@ pub struct Field<'a> {
 impl Field<'_> {
     pub fn shown(self, typed: &Typed) -> Markup {
         let Field { name, label, hint, rows, choices } = self;
-        let (why, note, list) = (typed.why(name), format!("{name}-note"), format!("{name}-list"));
+        let why = typed.why(name);
+        let note = format!("{name}-note");
+        let list = format!("{name}-list");
         let about = (why.is_some() || !hint.is_empty()).then_some(&note);
         let invalid = why.is_some().then_some("true");
         html! {

@@ -19,7 +19,9 @@ pub struct InputCache(Mutex<BTreeMap<TaskKey, Option<Arc<Input>>>>);
 
 /// Returns a task's input, with its URLs redacted; `None` if it has none, or the visitor may not read its job.
 pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
-    let (engine, caller, cache) = (&ask.console.api.engine, &ask.visitor.caller, &ask.console.inputs.0);
+    let engine = &ask.console.api.engine;
+    let caller = &ask.visitor.caller;
+    let cache = &ask.console.inputs.0;
     engine.read(|cluster| {
         let job = cluster.job(cluster.task(task)?.job)?;
         // Skip tasks of an array: they share one spec, so they have no input of their own.

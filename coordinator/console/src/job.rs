@@ -32,7 +32,8 @@ struct View<'a> {
 
 pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page> {
     let id = JobId::new(id).ok()?;
-    let (now, engine) = ((ask.console.api.clock)(), &ask.console.api.engine);
+    let now = (ask.console.api.clock)();
+    let engine = &ask.console.api.engine;
     let (name, key, ties) = engine.read(|cluster| {
         let job = cluster.job_by_id(ask.visitor.caller.account, &id)?;
         Some((job.id.to_string(), job.key, job.spec.uses_task_dependencies))
@@ -106,12 +107,14 @@ impl View<'_> {
     }
 
     fn head(&self) -> Markup {
-        let (ask, job, id) = (self.ask, self.job, self.id());
-        let (failed, sense) = (job.counts.failed, sense(self.cluster, job));
-        let (names, of_run) = (
-            [("job", id)],
-            [("job", self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()))],
-        );
+        let ask = self.ask;
+        let job = self.job;
+        let id = self.id();
+        let failed = job.counts.failed;
+        let sense = sense(self.cluster, job);
+        let names = [("job", id)];
+        let of_run =
+            [("job", self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()))];
         // The pause and cancel buttons act on the job's unfinished run.
         let deed = |what, asks| FormAction {
             what,

@@ -64,7 +64,8 @@ pub fn shown(ask: &PageRequest, address: &Address, job: JobKey, retryable: Retry
     let Some(job) = job else { return html! {} };
     let groups = groups(ask, job.key);
     let others = job.counts.failed.saturating_sub(groups.iter().map(|group| group.tasks).sum());
-    let (wanted, veil) = (wanted(address, &job.counts), SpecRedaction::of(ask));
+    let wanted = wanted(address, &job.counts);
+    let veil = SpecRedaction::of(ask);
     html! {
         h2 { "Why " (counted(job.counts.failed, "task")) " failed" }
         table {
@@ -110,7 +111,8 @@ fn named(some: Vec<String>, more: u64) -> String {
 fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
     let numbers: BTreeSet<i64> =
         some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;
-    let (first, last) = (*numbers.first()?, *numbers.last()?);
+    let first = *numbers.first()?;
+    let last = *numbers.last()?;
     (all > 2 && some.len() as u64 == all && last.abs_diff(first) == all - 1)
         .then(|| format!("{first}–{last}"))
 }

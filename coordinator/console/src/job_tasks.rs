@@ -95,7 +95,9 @@ fn in_order(
     most: usize,
     passes: impl Fn(&&TaskRecord) -> bool,
 ) -> Slice<TaskKey> {
-    let (total, mut seen, mut turn) = (runs::task_count(cluster, job), before, Turn::begin());
+    let total = runs::task_count(cluster, job);
+    let mut seen = before;
+    let mut turn = Turn::begin();
     let mut items = Vec::new();
     for task in cluster.tasks_from(from.max(cluster.first_task(job).unwrap_or_default())) {
         if seen >= total {
@@ -119,7 +121,9 @@ async fn found(
     wanted: TaskFilter,
     after: &str,
 ) -> (Vec<TaskKey>, Option<String>) {
-    let (mut found, mut after, began) = (Vec::new(), after.to_owned(), monotonic());
+    let mut found = Vec::new();
+    let mut after = after.to_owned();
+    let began = monotonic();
     loop {
         let engine = &ask.console.api.engine;
         let next = engine.read(|cluster| some(cluster, job, wanted, &after, ROWS - found.len()));
@@ -140,7 +144,8 @@ async fn sorted(
     wanted: TaskFilter,
     now: Timestamp,
 ) -> (Vec<TaskKey>, Option<String>) {
-    let (engine, sort) = (&ask.console.api.engine, address.get("sort"));
+    let engine = &ask.console.api.engine;
+    let sort = address.get("sort");
     let column = sort.trim_start_matches('-');
     let key = |task: TaskKey| match column.parse() {
         Ok(column) => inputs::of_task(ask, task).map(|input| SortKey::of(input.cell(column))),
@@ -153,7 +158,8 @@ async fn sorted(
             }
         }),
     };
-    let (mut all, mut after) = (Vec::new(), Some(String::new()));
+    let mut all = Vec::new();
+    let mut after = Some(String::new());
     while let Some(place) = after {
         let part = engine.read(|cluster| some(cluster, job, wanted, &place, ROWS));
         all.extend(part.items.into_iter().map(|task| (key(task), task)));

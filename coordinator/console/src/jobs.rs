@@ -80,7 +80,8 @@ fn place(text: &str) -> Option<JobCursor> {
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let now = (ask.console.api.clock)();
     let engine = &ask.console.api.engine;
-    let (account, only) = (ask.visitor.caller.account, address.get("state"));
+    let account = ask.visitor.caller.account;
+    let only = address.get("state");
     let from = (Order::OpenFirst, place(address.get("after")));
     let has_state = |cluster: &Cluster, job: &JobRecord| {
         only.is_empty()

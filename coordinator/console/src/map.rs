@@ -44,7 +44,8 @@ impl DrawingCache {
         if let Some(text) = known {
             return text;
         }
-        let (text, now) = (Arc::<str>::from(make.await), clock::monotonic());
+        let text = Arc::<str>::from(make.await);
+        let now = clock::monotonic();
         let mut kept = self.0.lock();
         if kept.len() >= KEPT_MAX {
             kept.clear();
@@ -93,7 +94,8 @@ impl Walk {
         }
         tokio::task::yield_now().await;
         Some(console.api.engine.read(|cluster| {
-            let (mut part, mut turn) = (Vec::new(), Turn::begin());
+            let mut part = Vec::new();
+            let mut turn = Turn::begin();
             for task in cluster.tasks_from(self.from) {
                 self.from = TaskKey(task.key.0 + 1);
                 if runs::is_first(cluster, self.job, task) {

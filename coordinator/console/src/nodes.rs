@@ -53,7 +53,8 @@ fn rank(class: &str) -> Option<usize> {
 
 /// Calls `look` for each node, pool by pool.
 pub async fn each(ask: &PageRequest, pools: Vec<PoolKey>, mut look: impl FnMut(&Cluster, &NodeRecord)) {
-    let (mut pools, mut seen) = (pools.into_iter().peekable(), None);
+    let mut pools = pools.into_iter().peekable();
+    let mut seen = None;
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         while let Some(pool) = pools.peek() {
             for node in cluster.nodes_of(*pool, seen.take()) {
@@ -76,7 +77,9 @@ async fn all(
     pools: Vec<PoolKey>,
     shade: Shade,
 ) -> (String, Vec<(Option<usize>, NodeKey)>) {
-    let (mut cells, mut nodes, mut last) = (String::new(), Vec::new(), None);
+    let mut cells = String::new();
+    let mut nodes = Vec::new();
+    let mut last = None;
     let looking = each(ask, pools, |cluster, node| {
         if last.replace(node.pool).is_some_and(|last| last != node.pool) {
             cells.push('|');
@@ -92,7 +95,8 @@ async fn all(
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let by = address.get("by");
     let shade = Shade::ALL.iter().find(|(_, name, _)| *name == by).map_or(Shade::State, |(shade, ..)| *shade);
-    let (wanted, from) = (address.get("pool"), address.get("from").parse::<usize>().unwrap_or(0));
+    let wanted = address.get("pool");
+    let from = address.get("from").parse::<usize>().unwrap_or(0);
     let engine = &ask.console.api.engine;
     let pools: Vec<(PoolKey, String)> = engine.read(|cluster| {
         let pools = cluster.pools(ask.visitor.caller.account, None);

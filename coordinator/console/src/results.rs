@@ -225,7 +225,8 @@ impl<'a> Finder<'a> {
         let mut given = BTreeMap::new();
         for file in files.as_array().into_iter().flatten() {
             let text = |name: &str| file[name].as_str().unwrap_or_default();
-            let (to, url) = (text("filePath").trim_matches('/'), text("storageContainerUrl"));
+            let to = text("filePath").trim_matches('/');
+            let url = text("storageContainerUrl");
             let container = match text("autoStorageContainerName") {
                 "" => own_container(self.ask, url),
                 name => Some(name.to_owned()),
@@ -340,7 +341,8 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");
-        let (node, task) = (w.nodes("p")[0], w.task("j", "t"));
+        let node = w.nodes("p")[0];
+        let task = w.task("j", "t");
         let attempt = w.run(node, task);
         assert!(Span::of(w.record(task)).is_none());
         let end = Some(AttemptEnd { at: w.now.plus_ms(50), outcome: exited(0) });

@@ -78,7 +78,8 @@ fn listed(schedules: &[Value]) -> Markup {
 
 /// Whether the visitor may change this schedule.
 fn may_change(ask: &PageRequest, schedule: &Value) -> bool {
-    let (caller, id) = (&ask.visitor.caller, schedule["id"].as_str().unwrap_or_default());
+    let caller = &ask.visitor.caller;
+    let id = schedule["id"].as_str().unwrap_or_default();
     let (who, subject) =
         ask.console.api.engine.read(|cluster| {
             (caller.who(cluster), AccessProperties::of_schedule(cluster, caller.account, id))
@@ -90,9 +91,11 @@ pub async fn one(ask: &PageRequest, id: &str) -> Option<Page> {
     let schedule = ask.perform(Operation::ScheduleGet, &[id], &Value::Null).await.ok()?;
     let mut ask = ask.clone();
     ask.visitor.may_act = may_change(&ask, &schedule);
-    let (ask, names) = (&ask, [("schedule", id)]);
+    let ask = &ask;
+    let names = [("schedule", id)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
-    let (times, info) = (&schedule["schedule"], &schedule["executionInfo"]);
+    let times = &schedule["schedule"];
+    let info = &schedule["executionInfo"];
     let command = text(&schedule["jobSpecification"]["jobManagerTask"]["commandLine"]);
     let is_over = !["active", "disabled"].contains(&text(&schedule["state"]));
     let head = html! {

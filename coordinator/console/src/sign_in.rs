@@ -96,7 +96,8 @@ impl Visitor {
         let Bearer { account, name, number, rights, person, agent, .. } =
             api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
         // Only key holders and persons can create links, so a session with all rights comes from a key holder.
-        let (holds_key, may_act) = (rights == Rights::All, rights != Rights::Read);
+        let holds_key = rights == Rights::All;
+        let may_act = rights != Rights::Read;
         let caller = Caller { account, name, rights, person, holds_key, agent };
         Some(Visitor { caller, may_act, number })
     }

@@ -75,7 +75,8 @@ fn containers(ask: &PageRequest, address: &Address) -> Markup {
 }
 
 fn blobs(ask: &PageRequest, address: &Address, container: &str) -> Markup {
-    let (below, after) = (address.get("below"), address.get("after"));
+    let below = address.get("below");
+    let after = address.get("after");
     let table = ask.console.api.engine.read(|cluster| {
         let page =
             cluster.blobs().list_blobs(ask.visitor.caller.account, container, below, Some("/"), after, ROWS);

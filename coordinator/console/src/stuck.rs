@@ -38,7 +38,8 @@ async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
         jobs.filter(|job| job.counts.running > 0).map(|job| job.key).collect()
     });
     let mut running = Vec::new();
-    let (mut jobs, mut seen) = (jobs.into_iter().peekable(), TaskKey::default());
+    let mut jobs = jobs.into_iter().peekable();
+    let mut seen = TaskKey::default();
     let looking = engine.by_turns(|cluster, turn| {
         while let Some(job) = jobs.peek() {
             for task in cluster.tasks_on_nodes(*job, seen) {
@@ -88,7 +89,8 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let files = &ask.console.api.files;
     let last = running.iter().map(|task| async move {
         let log = |name: &str| format!("{}/{name}", task.directory);
-        let (out, err) = (log("stdout.txt"), log("stderr.txt"));
+        let out = log("stdout.txt");
+        let err = log("stderr.txt");
         let (out, err) = tokio::join!(files.stat(task.node, &out), files.stat(task.node, &err));
         let at = [out, err].into_iter().flatten().map(|file| file.modified).max();
         at.map(|at| now.0.saturating_sub(at.max(task.began).0))

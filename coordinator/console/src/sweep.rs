@@ -35,7 +35,8 @@ impl Input {
         // Treat the name as parameters only if all its words occur in the command. Otherwise it is a free-form title.
         let is_sweep = words.len() <= WORDS_MAX
             && words.iter().all(|word| arguments.iter().any(|argument| argument.contains(word)));
-        let (mut parameters, mut rest) = (Vec::new(), if is_sweep { &words[..] } else { &[] });
+        let mut parameters = Vec::new();
+        let mut rest = if is_sweep { &words[..] } else { &[] };
         while !rest.is_empty() {
             let length =
                 (2..=rest.len()).rev().find(|length| is_argument(&rest[..*length].join(" "))).unwrap_or(1);

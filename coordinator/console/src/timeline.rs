@@ -45,7 +45,8 @@ impl Machine {
 }
 
 pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
-    let (engine, account) = (&ask.console.api.engine, ask.visitor.caller.account);
+    let engine = &ask.console.api.engine;
+    let account = ask.visitor.caller.account;
     let outlook = Outlook::new(ask, (ask.console.api.clock)());
     let (job, pool) = match address.get("job") {
         "" => None,
@@ -64,7 +65,8 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
     });
 
     let from = address.get("after").parse().unwrap_or(0).min(machines.len().saturating_sub(1));
-    let (mut rows, mut blocks) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut blocks = 0;
     for machine in machines.iter().skip(from).take(ROWS_MAX) {
         let row = engine.read(|cluster| Reader { cluster, account, now: outlook.now }.row(machine, forecast));
         blocks += row.running.len();
@@ -121,7 +123,8 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn row(&self, machine: &Machine, forecast: &Forecast) -> Row {
-        let (cluster, now) = (self.cluster, self.now);
+        let cluster = self.cluster;
+        let now = self.now;
         let mut by_job: BTreeMap<JobKey, Vec<Bar>> = BTreeMap::new();
         for (task, work) in machine.hosts.iter().flat_map(|host| cluster.occupants(*host)) {
             // Skip prefetched tasks: they hold no resources until they start.

@@ -47,7 +47,8 @@ pub async fn take(
     if !ask.has_container(Right::Change, &container) {
         return HttpResponse::Forbidden().finish();
     }
-    let (to, blobs) = ((ask.visitor.caller.account, container.as_str(), name.as_str()), &ask.console.blobs);
+    let to = (ask.visitor.caller.account, container.as_str(), name.as_str());
+    let blobs = &ask.console.blobs;
     let stored = match (piece.part, piece.parts) {
         (Some(part), _) => blobs.put_part(to, piece.id(part), (body, length)).await,
         (None, Some(parts)) => {

@@ -36,7 +36,8 @@ impl Span {
 async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
     let engine = &ask.console.api.engine;
     let pools: Vec<_> = engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
-    let (mut busy, mut all) = (0, 0);
+    let mut busy = 0;
+    let mut all = 0;
     let looking = nodes::each(ask, pools, |cluster, node| {
         if matches!(node.state, NodeState::Idle | NodeState::Running) {
             // In a pool of machines, a slot is a core, so count the cores that tasks have claimed.
@@ -51,7 +52,8 @@ async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
 }
 
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
-    let (wanted, now) = (address.get("over"), (ask.console.api.clock)());
+    let wanted = address.get("over");
+    let now = (ask.console.api.clock)();
     let span = Span::ALL.iter().find(|(_, name, _)| *name == wanted).map_or(Span::Day, |(span, ..)| *span);
     let of = if address.get("of") == "gpus" { Of::Gpus } else { Of::Cores };
     let account = ask.visitor.caller.account;

@@ -96,7 +96,8 @@ impl<'a> Outlook<'a> {
 
     /// Renders the table of waiting jobs. It always includes `also` and the jobs that have reservations.
     pub async fn table(&self, also: Option<JobKey>) -> Markup {
-        let (engine, caller) = (&self.ask.console.api.engine, &self.ask.visitor.caller);
+        let engine = &self.ask.console.api.engine;
+        let caller = &self.ask.visitor.caller;
         let from = (Order::OpenFirst, None);
         let (newest, next) = find(engine, caller.account, from, waits, SHOWN, LOOKED_AT).await;
         let mut jobs: BTreeSet<JobKey> = newest.into_iter().chain(also).collect();

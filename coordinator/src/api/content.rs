@@ -82,7 +82,8 @@ impl Server<'_> {
         let response = match request {
             Request::Chunk { id } => match self.chunk(id).await {
                 Ok((seal, bytes)) => {
-                    let (length, trailer) = (bytes.len() as u32, seal.encode());
+                    let length = bytes.len() as u32;
+                    let trailer = seal.encode();
                     return Ok((Response::Chunk { length, trailer }, Some(bytes)));
                 }
                 Err(error) => Err(error),

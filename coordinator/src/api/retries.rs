@@ -78,7 +78,8 @@ fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &Job
 
 /// Puts jobs back to waiting if they were skipped because of `job`, which is now resumed.
 pub(crate) async fn revive(api: &BatchApi, who: &Who, job: &JobRecord, person: Option<&Person>) -> Retried {
-    let (request, mut answer) = (Retry::default(), Retried::default());
+    let request = Retry::default();
+    let mut answer = Retried::default();
     Retrier { api, who, request: &request, person, belongs: true }.revive_followers(job, &mut answer).await;
     answer
 }
@@ -263,7 +264,8 @@ impl Retrier<'_> {
 
     async fn reactivate(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
         let replies = stream::iter(&choice.tasks).map(|chosen| {
-            let (id, task) = (job.id.clone(), chosen.id.clone());
+            let id = job.id.clone();
+            let task = chosen.id.clone();
             self.api.engine.propose(
                 job.account,
                 Action::TaskReactivate { job: id, task, condition: Condition::default() },
@@ -292,7 +294,8 @@ impl Retrier<'_> {
             let jobs = vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(tasks) }];
             return writer.propose(Action::JobsMake { jobs }).await.map(drop);
         }
-        let (job, is_partial) = (spec.id.clone(), self.api.engine.version() >= ClusterVersion::V11);
+        let job = spec.id.clone();
+        let is_partial = self.api.engine.version() >= ClusterVersion::V11;
         writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
         let filled = async {
             let mut failure = None;
@@ -315,7 +318,8 @@ impl Retrier<'_> {
     async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
         let request = Retry { user: self.request.user, ..Retry::default() };
         let retrier = Retrier { request: &request, ..*self };
-        let (mut next, mut revived) = (VecDeque::from([job.first_run()]), BTreeSet::new());
+        let mut next = VecDeque::from([job.first_run()]);
+        let mut revived = BTreeSet::new();
         let mut left = BTreeMap::new();
         while let Some(other) = next.pop_front() {
             for (first, run) in self.skipped_followers(job, other) {

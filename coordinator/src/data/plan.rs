@@ -244,7 +244,8 @@ impl Content {
     fn dependents(&self, on: PeerId) -> BTreeSet<PeerId> {
         let mut depends = BTreeMap::from([(on, true)]);
         for host in self.holders.keys() {
-            let (mut path, mut at) = (Vec::new(), *host);
+            let mut path = Vec::new();
+            let mut at = *host;
             let answer = loop {
                 if let Some(known) = depends.get(&at) {
                     break *known;

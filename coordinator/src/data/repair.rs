@@ -39,7 +39,8 @@ fn preference(id: ChunkId, peer: &[u8]) -> u64 {
 /// coordinator included, and `leaving` holds the answers of leaving coordinators. The caller omits coordinators that count as gone.
 pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving: &[Holding]) -> Verdict {
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
-    let (holding, silent) = (count(Holding::Holds), count(Holding::Silent));
+    let holding = count(Holding::Holds);
+    let silent = count(Holding::Silent);
     if holding == 0 && !leaving.contains(&Holding::Holds) {
         // Report the chunk as lost only if all coordinators answered, because an unresponsive coordinator may hold it.
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);

@@ -73,7 +73,8 @@ impl Storage {
             Err(refusal) => return Ok(Err(refusal)),
         };
 
-        let (contents, keepers) = (action.contents(), self.others());
+        let contents = action.contents();
+        let keepers = self.others();
         self.secure(account, &contents).await?;
         let reply = match producer {
             None => self.backend.propose(account, action).await?,

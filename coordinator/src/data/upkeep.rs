@@ -272,12 +272,14 @@ impl Upkeep {
             rested = Duration::ZERO;
             let farewells = &self.inner.farewells;
             let may_go = |peer: &PeerId| farewells.needed(*peer) == Some(0);
-            let (leaving, own_leaves) = (now.leaving.clone(), now.own_leaves);
+            let leaving = now.leaving.clone();
+            let own_leaves = now.own_leaves;
             let began = clock::monotonic();
             let mut copying = Duration::ZERO;
             let work = repairing::pass(&self, now, &mut silence, &mut copying);
             let ended = self.pass(|status| &mut status.repair, work).await;
-            let (every, copies) = (self.inner.settings.every, self.inner.known.get());
+            let every = self.inner.settings.every;
+            let copies = self.inner.known.get();
             let is_done = ended && (copies.are_whole || own_leaves);
             in_vain = if is_done || copies.missing < missing { 0 } else { in_vain + 1 };
             missing = if is_done { u64::MAX } else { copies.missing };

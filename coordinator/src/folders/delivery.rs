@@ -36,7 +36,8 @@ struct Parcel {
 }
 
 pub async fn run(engine: &Engine, hosts: &HostFiles) {
-    let (mut busy, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut busy = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
     loop {
         let begun = clock::monotonic();
         let (parcels, has_results) = engine.read(|cluster| {

@@ -39,7 +39,9 @@ pub(super) async fn in_use(
     account: AccountId,
     before: Timestamp,
 ) -> (BTreeSet<String>, Timestamp) {
-    let (mut trees, mut needed, mut seen) = (BTreeSet::new(), before, None);
+    let mut trees = BTreeSet::new();
+    let mut needed = before;
+    let mut seen = None;
     let looking = engine.by_turns(|cluster, turn| {
         for (end, job) in cluster.jobs_in(account, JobFilter::All, before, seen) {
             seen = Some((end, job.key));
@@ -164,7 +166,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_results_and_the_trees_of_open_jobs_never_expire() {
-        let (mut w, mut machine) = (World::new(), capacity(8));
+        let mut w = World::new();
+        let mut machine = capacity(8);
         machine.labels.push((MOUNTS_LABEL.to_owned(), String::new()));
         w.ok(admit_worker("own"));
         w.ok(host_joined("own", "own", 1, machine));

@@ -170,7 +170,8 @@ async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Res
             return Err(no(StatusCode::CONFLICT, "MemberAnswers", why));
         }
     }
-    let (token, admission) = (Some(claim), Box::new(admission));
+    let token = Some(claim);
+    let admission = Box::new(admission);
     let unavailable =
         |error: Unavailable| no(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"));
     let admit = |replacing| Action::MemberAdmit { token, admission, replacing };
@@ -228,8 +229,8 @@ fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     }
     let proof = || {
         let peer = request.peer.parse().ok()?;
-        let (key, signature) =
-            (STANDARD.decode(&request.public_key).ok()?, STANDARD.decode(&request.signature).ok()?);
+        let key = STANDARD.decode(&request.public_key).ok()?;
+        let signature = STANDARD.decode(&request.signature).ok()?;
         let statement = request.statement(authority);
         Some(identity::verify(&peer, &key, statement.as_bytes(), &signature))
     };

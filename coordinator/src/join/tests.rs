@@ -78,7 +78,8 @@ fn a_server_certificate_serves_until_names_change_or_a_year_is_left() {
 #[test]
 fn who_fails_often_waits_and_nobody_else() {
     let mut throttle = Throttle::default();
-    let (bad, good) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
+    let bad = "10.0.0.1".parse().unwrap();
+    let good = "10.0.0.2".parse().unwrap();
     for _ in 0..20 {
         assert_eq!(throttle.wait_ms(bad, 1_000), None);
         throttle.failed(bad, 1_000);
@@ -219,7 +220,8 @@ fn token_at(port: &Port, address: String) -> Token {
 #[actix::test]
 async fn nobody_joins_for_somebody_else() {
     let port = Port::start(0).await;
-    let (ours, theirs) = (Identity::ephemeral(), Identity::ephemeral());
+    let ours = Identity::ephemeral();
+    let theirs = Identity::ephemeral();
     let token = port.token();
     let http = reqwest::Client::builder()
         .no_proxy()

@@ -170,7 +170,8 @@ impl HostRegistry {
 
     fn launch(&self, session: u64, node: NodeKey, attempts: Vec<AttemptRef>, ctx: &mut Context<Self>) {
         let Some(session) = self.sessions.get(&session).cloned() else { return };
-        let (builder, engine) = (self.builder.clone(), self.engine.clone());
+        let builder = self.builder.clone();
+        let engine = self.engine.clone();
         let work = async move {
             for chunk in builder.build(&engine, node, attempts).await {
                 session.send(chunk);

@@ -259,8 +259,8 @@ async fn welcome_and_run(
 /// Sends the host the whole member list after each change. Pauses in between, so that changes are batched while many hosts join.
 async fn tell_members(parts: &SessionContext, mut members: Directory, handle: &SessionHandle) {
     while members.changed().await {
-        let (members, storage_endpoints) =
-            (members.see().to_vec(), parts.builder.storage_endpoints(&parts.engine));
+        let members = members.see().to_vec();
+        let storage_endpoints = parts.builder.storage_endpoints(&parts.engine);
         let pause = TELL_AGAIN_FOR_EACH * u32::try_from(members.len()).unwrap_or(u32::MAX);
         handle.send(LeaderMessage::Members { members, storage_endpoints });
         tokio::time::sleep(pause).await;

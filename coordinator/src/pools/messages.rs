@@ -92,7 +92,8 @@ impl MessageBuilder {
         node: NodeKey,
         attempts: Vec<AttemptRef>,
     ) -> Vec<LeaderMessage> {
-        let (this, engine) = (self.clone(), engine.clone());
+        let this = self.clone();
+        let engine = engine.clone();
         let build = move || this.messages(&engine, node, &attempts);
         tokio::task::spawn_blocking(build).await.unwrap_or_default()
     }

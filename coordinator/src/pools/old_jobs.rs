@@ -19,7 +19,8 @@ const TOGETHER_MAX: usize = 1_000;
 
 /// Periodically deletes expired jobs, until `stop` changes.
 pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
-    let (mut known, mut due) = (BTreeMap::new(), Duration::ZERO);
+    let mut known = BTreeMap::new();
+    let mut due = Duration::ZERO;
     loop {
         tokio::select! {
             _ = stop.changed() => return,
@@ -125,7 +126,9 @@ async fn still_named(engine: &Engine, account: AccountId) -> BTreeSet<String> {
 
 /// Returns up to `most` of an account's jobs that have expired under a retention period of `keep_ms`.
 pub async fn outdated(engine: &Engine, account: AccountId, keep_ms: u64, most: usize) -> Vec<JobId> {
-    let (now, mut found, mut seen) = (clock::wall(), Vec::new(), None);
+    let now = clock::wall();
+    let mut found = Vec::new();
+    let mut seen = None;
     let looking = engine.by_turns(|cluster, turn| {
         for job in cluster.newest_jobs(account, true, seen) {
             seen = Some(job.key);

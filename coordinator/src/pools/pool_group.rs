@@ -111,7 +111,8 @@ impl PoolGroup {
     }
 
     fn plan(&mut self, ctx: &mut Context<Self>) {
-        let (core, holdings) = (&mut self.core, self.parts.inputs.holdings());
+        let core = &mut self.core;
+        let holdings = self.parts.inputs.holdings();
         if let Some(plan) = self.parts.engine.read(|cluster| core.plan(clock::now(), cluster, holdings)) {
             self.carry_out(plan, ctx);
         }
@@ -142,7 +143,8 @@ impl PoolGroup {
             this.step(ActorStep::Handler, ctx, |this, ctx| {
                 // If the lookup fails, place the tasks as if they had no input files.
                 let found = found.unwrap_or(nothing);
-                let (core, holdings) = (&mut this.core, this.parts.inputs.holdings());
+                let core = &mut this.core;
+                let holdings = this.parts.inputs.holdings();
                 let plan =
                     this.parts.engine.read(|cluster| core.on_found(clock::now(), cluster, holdings, found));
                 this.carry_out(plan, ctx);

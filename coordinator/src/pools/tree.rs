@@ -150,7 +150,9 @@ async fn keep_roots(
 }
 
 fn build(parts: &TreeParts, arbiter: &Arbiter) -> RootActors {
-    let (engine, builder, lease_ms) = (parts.engine.clone(), parts.builder.clone(), parts.lease_ms);
+    let engine = parts.engine.clone();
+    let builder = parts.builder.clone();
+    let lease_ms = parts.lease_ms;
     let registry = HostRegistry::start_in_arbiter(&arbiter.handle(), move |_| {
         HostRegistry::new(engine, builder, lease_ms)
     });

@@ -141,7 +141,8 @@ impl<C: Types> Driver<C> {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut arrived = Vec::new();
-        let (mut is_open, mut is_forwarding) = (true, true);
+        let mut is_open = true;
+        let mut is_forwarding = true;
         let is_told_to_stop = loop {
             let metrics = server.borrow_and_update().clone();
             let reached = *position.borrow_and_update();

@@ -85,7 +85,8 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
     // This channel carries no messages; closing it stops the flush thread.
     let (flush_end, flushing) = std_mpsc::sync_channel::<()>(0);
     let flusher = {
-        let (machine, view) = (machine.clone(), state_machine.view());
+        let machine = machine.clone();
+        let view = state_machine.view();
         std::thread::Builder::new()
             .name("lote-flush".to_owned())
             .spawn(move || flush_now_and_then(&*machine, &view, &flushing))
@@ -175,8 +176,10 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
         meet_others(&raft, machine, forward, serve::Guard { gate, links, takes_part, told: tell, time })
     });
     let begin = {
-        let (raft, links, folder, clocks) =
-            (raft.clone(), links.clone(), config.folder.clone(), clocks.clone());
+        let raft = raft.clone();
+        let links = links.clone();
+        let folder = config.folder.clone();
+        let clocks = clocks.clone();
         move || {
             take_part.send_replace(true);
             // This task enables elections while there is disk space.
@@ -185,7 +188,10 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
         }
     };
     tokio::spawn({
-        let (raft, view, stop, log) = (raft.clone(), view.clone(), stop.clone(), log.clone());
+        let raft = raft.clone();
+        let view = view.clone();
+        let stop = stop.clone();
+        let log = log.clone();
         async move {
             if let Err(why) = witness::watch(&raft, links.as_deref(), &log, told, begin).await {
                 halt(&view, &stop, why);
@@ -209,7 +215,8 @@ fn meet_others<C: Types, M: Machine>(
 ) -> Result<(), Error> {
     let links = guard.links.clone();
     let has_lost: HasLost = {
-        let (raft, links) = (raft.clone(), links.clone());
+        let raft = raft.clone();
+        let links = links.clone();
         Arc::new(move |member| failover::has_lost(&raft, &links, member))
     };
     serve::start(raft, machine, forward, has_lost, guard)?;

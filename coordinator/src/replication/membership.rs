@@ -123,7 +123,9 @@ fn odd(count: usize) -> usize {
 
 /// Collects the current facts from Raft; `None` unless this member leads.
 pub fn look<C: Types>(raft: &Raft<C>, roster: &impl Roster) -> Option<MembershipFacts> {
-    let (desired, leaving, needed) = (roster.desired()?, roster.leaving(), roster.needed());
+    let desired = roster.desired()?;
+    let leaving = roster.leaving();
+    let needed = roster.needed();
     let metrics = raft.metrics().borrow().clone();
     let replication = metrics.replication?;
     let membership = metrics.membership_config.membership();

@@ -70,7 +70,8 @@ pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<Mem
         edges.sort_unstable();
         edges
     };
-    let (least, most) = (sorted(Offset::least), sorted(Offset::most));
+    let least = sorted(Offset::least);
+    let most = sorted(Offset::most);
     let count = clocks.len();
     let median = (least.get(count.saturating_sub(1) / 2), most.get(count / 2));
     let off = |clock: &Offset| match median {

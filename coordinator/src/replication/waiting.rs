@@ -135,10 +135,14 @@ impl ProposalQueue {
     /// that no caller waits for any more.
     pub fn take(&mut self) -> Vec<QueuedProposal> {
         let mut taken: Vec<QueuedProposal> = Vec::new();
-        let (mut commands, mut bytes, mut bulk, mut term) = (0, 0, 0, None);
+        let mut commands = 0;
+        let mut bytes = 0;
+        let mut bulk = 0;
+        let mut term = None;
         let mut for_later: Vec<QueuedProposal> = Vec::new();
         while let Some(item) = self.items.pop_front() {
-            let (more, more_bytes) = (item.commands().len(), item.bytes());
+            let more = item.commands().len();
+            let more_bytes = item.bytes();
             let is_full = commands + more > COMMANDS_MAX || bytes + more_bytes > COMMAND_BYTES_MAX;
             let is_of_another = term.is_some() && item.term().is_some() && item.term() != term;
             if (is_full || is_of_another) && !taken.is_empty() {

@@ -166,7 +166,8 @@ impl Shared {
 impl BehindStore {
     pub fn new(inner: Arc<dyn Store>) -> Result<BehindStore, Error> {
         let shared = Arc::new(Shared::default());
-        let (ours, store) = (Arc::clone(&shared), Arc::clone(&inner));
+        let ours = Arc::clone(&shared);
+        let store = Arc::clone(&inner);
         let thread = std::thread::Builder::new()
             .name("lote-store".to_owned())
             .spawn(move || ours.run(&*store))

@@ -35,8 +35,10 @@ impl<'a> Page<'a> {
     /// Verifies a stored page; `None` if its checksum is wrong. `sled_key` is one byte followed by the key of the first row.
     pub fn open(sled_key: &'a [u8], stored: &'a [u8]) -> Option<Page<'a>> {
         let (crc, body) = stored.split_first_chunk::<CRC_SIZE>()?;
-        let (crc, expected) = (u32::from_le_bytes(*crc), checksum(sled_key, body));
-        let (first_key, is_packed) = (sled_key.get(1..)?, crc == !expected);
+        let crc = u32::from_le_bytes(*crc);
+        let expected = checksum(sled_key, body);
+        let first_key = sled_key.get(1..)?;
+        let is_packed = crc == !expected;
         (is_packed || crc == expected).then_some(Page { crc, first_key, body, is_packed })
     }
 
@@ -45,7 +47,9 @@ impl<'a> Page<'a> {
         if !self.is_packed {
             return Ok(each(self.first_key, self.body));
         }
-        let (mut rest, mut key, mut value) = (self.body, Text::new(), Text::new());
+        let mut rest = self.body;
+        let mut key = Text::new();
+        let mut value = Text::new();
         while !rest.is_empty() {
             take_text(&mut rest, &mut key)
                 .and_then(|()| take_text(&mut rest, &mut value))
@@ -107,7 +111,8 @@ fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
 /// Applies `changes`, which must be sorted by key, to a page. Returns the resulting rows in key order.
 pub fn merge(page: Option<&Page>, changes: &[(&[u8], Option<&[u8]>)]) -> Result<Vec<Row>, Malformed> {
     let put = |(key, value): &(&[u8], Option<&[u8]>)| value.map(|value| (key.to_vec(), value.to_vec()));
-    let (mut rows, mut changes) = (Vec::new(), changes.iter().peekable());
+    let mut rows = Vec::new();
+    let mut changes = changes.iter().peekable();
     if let Some(page) = page {
         page.walk(|key, value| {
             while let Some(change) = changes.next_if(|(changed, _)| *changed < key) {

@@ -144,7 +144,8 @@ impl SledStore {
 
     /// Verifies each page's checksum, and compares the pages with the stored totals.
     fn walk(&self) -> Result<Totals, Error> {
-        let (mut found, mut expected) = (Totals::default(), Totals::default());
+        let mut found = Totals::default();
+        let mut expected = Totals::default();
         let mut values = guard(|| Ok(self.db.iter()))?;
         while let Some(stored) = guard(|| values.next().transpose())?.map(Stored::of) {
             if stored.key == TOTALS_KEY {
@@ -260,7 +261,9 @@ impl Store for SledStore {
             batch.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).collect();
         let changes: Vec<_> = changes.into_iter().collect();
         let mut totals = self.totals.lock();
-        let (mut after, mut pages, mut rest) = (*totals, ::sled::Batch::default(), changes.as_slice());
+        let mut after = *totals;
+        let mut pages = ::sled::Batch::default();
+        let mut rest = changes.as_slice();
         while let Some((first, _)) = rest.first() {
             let next = self.pages_after(first, 1)?.pop();
             let is_before_next = |key: &[u8]| next.as_ref().is_none_or(|next| key < &next.key[1..]);

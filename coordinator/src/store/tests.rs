@@ -173,7 +173,8 @@ impl Store for OnSmallDisk {
 }
 
 fn reopening(disk: &Arc<SmallDisk>) -> ReopeningStore {
-    let (opens, has_room) = (disk.clone(), disk.clone());
+    let opens = disk.clone();
+    let has_room = disk.clone();
     let open = move || -> Result<Arc<dyn Store>, Error> {
         opens.opened.fetch_add(1, Ordering::SeqCst);
         let rows = MemoryStore::new();
@@ -466,7 +467,8 @@ fn rows_with_a_prefix_are_skipped() {
         store.write(&(0..count).map(|n| (key(table, n), Some(Vec::new()))).collect::<Vec<_>>()).unwrap();
     }
     store.write(&[(vec![8], Some(Vec::new()))]).unwrap();
-    let (mut rows, mut firsts) = (rows(&store), Vec::new());
+    let mut rows = rows(&store);
+    let mut firsts = Vec::new();
     while let Some(Ok((key, _))) = rows.next() {
         rows.skip_prefix(&key[..key.len().min(2)]);
         firsts.push(key);
@@ -511,8 +513,10 @@ fn pages_hold_what_a_map_holds_whatever_is_written_over_the_rows_of_a_release() 
         for _ in 0..60 {
             let mut batch = Vec::new();
             for _ in 0..dice.random_range(1..4) {
-                let (table, first) = (dice.random_range(0..3), dice.random_range(0..1_500));
-                let (count, step) = (dice.random_range(1..300), dice.random_range(1..4));
+                let table = dice.random_range(0..3);
+                let first = dice.random_range(0..1_500);
+                let count = dice.random_range(1..300);
+                let step = dice.random_range(1..4);
                 let deletes = dice.random_ratio(1, 3);
                 let keys = (0..count).map(|n| numbered(table, first + n * step));
                 batch.extend(keys.map(|key| (key, (!deletes).then(|| value(&mut dice)))));
@@ -520,7 +524,8 @@ fn pages_hold_what_a_map_holds_whatever_is_written_over_the_rows_of_a_release() 
             store.write(&batch).unwrap();
             model.write(&batch).unwrap();
             let mut any_key = || numbered(dice.random_range(0..4), dice.random_range(0..2_000));
-            let (start, end) = (any_key(), any_key());
+            let start = any_key();
+            let end = any_key();
             assert_eq!(store.get(&start).unwrap(), model.get(&start).unwrap(), "seed {seed}");
             let [found, expected] = [&store as &dyn Store, &model].map(|store| {
                 let mut rows = Vec::new();

@@ -208,7 +208,8 @@ impl Submission {
             Tasks::One => vec![Tasks::One],
             Tasks::List { first, entries } => divide_list(*first, std::mem::take(entries)),
             Tasks::Numbers { ranges, width } => {
-                let (ranges, width) = (std::mem::take(ranges), *width);
+                let ranges = std::mem::take(ranges);
+                let width = *width;
                 let parts = divide_ranges(ranges, |range| self.is_array(range));
                 parts.into_iter().map(|ranges| Tasks::Numbers { ranges, width }).collect()
             }
@@ -231,7 +232,9 @@ impl Submission {
 }
 
 fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
-    let (mut parts, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for entry in all {
         let words = entry.command.iter().chain([&entry.name]).map(|word| word.len() + 3);
         let paths = entry.output.iter().flat_map(|to| to.stdout.iter().chain(&to.stderr));
@@ -249,7 +252,9 @@ fn divide_list(mut first: u64, all: Vec<Entry>) -> Vec<Tasks> {
 }
 
 fn divide_ranges(all: Vec<Range>, is_array: impl Fn(Range) -> bool) -> Vec<Vec<Range>> {
-    let (mut parts, mut ranges, mut room) = (Vec::new(), Vec::new(), SINGLE_TASKS_MAX);
+    let mut parts = Vec::new();
+    let mut ranges = Vec::new();
+    let mut room = SINGLE_TASKS_MAX;
     for mut range in all {
         if !is_array(range) {
             while range.count() > room {

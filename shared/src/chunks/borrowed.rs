@@ -78,7 +78,8 @@ pub struct Target {
 impl Target {
     /// `writing` and `reading` must refer to the same file.
     pub fn new(writing: File, reading: File) -> Target {
-        let (expected, placed) = (Mutex::default(), Mutex::default());
+        let expected = Mutex::default();
+        let placed = Mutex::default();
         Target { writing, reading: Arc::new(reading), expected, placed }
     }
 
@@ -155,7 +156,8 @@ mod tests {
     fn placed(folder: &Path) -> (ChunkStore, Target, ChunkId, Vec<u8>) {
         let store = ChunkStore::open(&folder.join("cache")).unwrap();
         let path = folder.join("file");
-        let (writing, reading) = (File::create_new(&path).unwrap(), File::open(&path).unwrap());
+        let writing = File::create_new(&path).unwrap();
+        let reading = File::open(&path).unwrap();
         let target = Target::new(writing, reading);
         let bytes: Vec<u8> = (0..CHUNK).map(|n| (n / 7) as u8).collect();
         // As in a composed file, the chunk's offset differs from the offset that its id was hashed with.

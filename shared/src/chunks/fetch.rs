@@ -94,7 +94,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         from: &str,
         max: u32,
     ) -> Result<(Vec<(String, data::Blob)>, Option<String>), Error> {
-        let (url, prefix, from) = (url.to_owned(), prefix.to_owned(), from.to_owned());
+        let url = url.to_owned();
+        let prefix = prefix.to_owned();
+        let from = from.to_owned();
         match self.ask(&Request::List { url, prefix, from, max }).await? {
             Response::Entries { blobs, next } => Ok((blobs, next)),
             _ => Err(Error::Protocol),
@@ -128,7 +130,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Uploads the chunks of a manifest that the peer lacks.
     pub async fn give(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
-        let (reading, manifest) = (store.clone(), *manifest);
+        let reading = store.clone();
+        let manifest = *manifest;
         let list = move || {
             let mut ids = Vec::new();
             read::references(&reading, &manifest, &mut |id| ids.push(id)).map(|()| ids)
@@ -201,7 +204,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         metadata: Vec<(String, String)>,
         producer: Option<Producer>,
     ) -> Result<String, Error> {
-        let (url, manifest) = (url.to_owned(), *manifest);
+        let url = url.to_owned();
+        let manifest = *manifest;
         let request = match producer {
             None => Request::Commit { url, manifest, headers, metadata },
             Some(producer) => Request::Output { producer, url, manifest, headers, metadata },

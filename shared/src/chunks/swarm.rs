@@ -152,7 +152,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         }
         if let Some(chunk) = chunk {
             self.kept().await?;
-            let (store, arriving, target) = (store.clone(), arriving.clone(), self.target.clone());
+            let store = store.clone();
+            let arriving = arriving.clone();
+            let target = self.target.clone();
             self.keeping = Some(tokio::task::spawn_blocking(move || {
                 let kept = keep(&store, target.as_deref(), id, &chunk);
                 arriving.end(id);

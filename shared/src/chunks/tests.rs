@@ -171,7 +171,8 @@ impl store::Elsewhere for Other {
 fn what_the_disk_cannot_read_is_damaged_and_heals_from_elsewhere() {
     let data = bytes(CHUNK, 7);
     for fault in [Errno::IO, Errno::UCLEAN, Errno::BADMSG] {
-        let ((_folder, store), (_other_folder, other)) = (open(), open());
+        let (_folder, store) = open();
+        let (_other_folder, other) = open();
         let id = put(&store, &data).root;
         put(&other, &data);
         store::READ_FAULT.set(Some(Errno::MFILE));
@@ -198,7 +199,8 @@ impl store::Room for Full {
 
 #[test]
 fn without_room_nothing_is_written_and_what_lies_elsewhere_is_read() {
-    let ((_folder, store), (_other_folder, other)) = (open(), open());
+    let (_folder, store) = open();
+    let (_other_folder, other) = open();
     let data = bytes(2 * CHUNK + 5, 9);
     let manifest = put(&other, &data);
     let store = store.with_room(Arc::new(Full)).with_elsewhere(Arc::new(Other(other)));
@@ -308,7 +310,9 @@ fn parts_may_begin_and_end_inside_chunks() {
     let (_folder, store) = open();
     let data = bytes(12 * CHUNK, 8);
     let manifest = put(&store, &data);
-    let (a, b, c) = (CHUNK / 2, 7 * CHUNK + 5, 12 * CHUNK);
+    let a = CHUNK / 2;
+    let b = 7 * CHUNK + 5;
+    let c = 12 * CHUNK;
     let parts = [a..b, b..c, 0..a, 3 * CHUNK..4 * CHUNK];
     let expected: Vec<u8> = parts.iter().flat_map(|range| data[range.clone()].to_vec()).collect();
     let parts = parts.map(|range| Part { manifest, range: range.start as u64..range.end as u64 });

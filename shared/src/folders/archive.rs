@@ -16,7 +16,8 @@ pub fn ending(index: &Index) -> io::Result<(Vec<u8>, String)> {
 
 /// Returns the index and the id of a tree.
 pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(Index, String)> {
-    let (end, mut length) = (tree.seek(SeekFrom::End(-8))?, [0; 8]);
+    let end = tree.seek(SeekFrom::End(-8))?;
+    let mut length = [0; 8];
     tree.read_exact(&mut length)?;
     let length = u64::from_le_bytes(length);
     let start = end

@@ -123,7 +123,8 @@ impl Content {
 
     /// Hashes a file while it is copied to `to`.
     pub fn copy(mut from: impl io::Read, to: &mut impl io::Write) -> io::Result<Content> {
-        let (mut hasher, mut buffer) = (blake3::Hasher::new(), [0; 64 * 1024]);
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = [0; 64 * 1024];
         loop {
             match from.read(&mut buffer)? {
                 0 => return Ok(Content::File { length: hasher.count(), hash: hasher.finalize().into() }),
@@ -198,7 +199,8 @@ impl Index {
         let is_text = |bytes: &[u8], most| (1..=most).contains(&bytes.len()) && !bytes.contains(&0);
         let is_name = |name: &[u8]| is_text(name, NAME_MAX) && name != b"." && name != b"..";
         for entries in [&self.entries, &self.home] {
-            let (mut folders, mut last) = (BTreeSet::from([&b""[..]]), &b""[..]);
+            let mut folders = BTreeSet::from([&b""[..]]);
+            let mut last = &b""[..];
             for entry in entries {
                 let path = &entry.path[..];
                 // Reject an entry below a symlink, because writing it would follow the link.

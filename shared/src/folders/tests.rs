@@ -67,7 +67,8 @@ fn write(root: &Path, folder: &Folder) {
 fn read(root: &Path) -> Folder {
     let mut folder = Folder::new();
     for entry in fs::read_dir(root).unwrap().map(Result::unwrap) {
-        let (name, path) = (entry.file_name().into_string().unwrap(), entry.path());
+        let name = entry.file_name().into_string().unwrap();
+        let path = entry.path();
         let node = match fs::read_link(&path) {
             Ok(target) => Node::Link(target.display().to_string()),
             Err(_) if path.is_file() => Node::File(fs::read_to_string(path).unwrap()),
@@ -82,9 +83,11 @@ fn read(root: &Path) -> Folder {
 }
 
 fn deliver(root: &Path, (base, after): (&Folder, &Folder), log_from: Option<u64>) {
-    let (mut index, mut bytes) = (Index::default(), Vec::new());
+    let mut index = Index::default();
+    let mut bytes = Vec::new();
     for path in base.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-        let (old, new) = (base.get(path), after.get(path));
+        let old = base.get(path);
+        let new = after.get(path);
         if old != new || new == Some(&Node::Folder) {
             let (content, base) = (new.map(Node::content), old.map(Node::content));
             let text = if let Some(Node::File(text)) = new { Some(text) } else { None };

@@ -64,7 +64,9 @@ impl Handler {
             tracing::debug!(peer = %self.peer, %protocol, "too many streams at once; one was reset");
             return;
         }
-        let (shared, peer, cut) = (self.shared.clone(), self.peer, self.cut.clone());
+        let shared = self.shared.clone();
+        let peer = self.peer;
+        let cut = self.cut.clone();
         self.greetings.push(Box::pin(async move {
             greet(&shared.members, &shared.acceptors, peer, protocol, stream.into(), cut).await;
         }));

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_statement_is_its_makers_alone() {
-        let (ours, other) = (Identity::ephemeral(), Identity::ephemeral());
+        let ours = Identity::ephemeral();
+        let other = Identity::ephemeral();
         let signature = ours.sign(b"statement").unwrap();
         let check = |who: &Identity, key: &Identity, text: &[u8], signature: &[u8]| {
             verify(&who.peer(), &key.public_key(), text, signature)

@@ -90,7 +90,8 @@ impl Fabric {
         self.leave(peer, true);
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);
         let (events, _) = broadcast::channel(CONNECTION_EVENTS_MAX);
-        let (shared, stop) = (Arc::new(Shared::default()), CancellationToken::new());
+        let shared = Arc::new(Shared::default());
+        let stop = CancellationToken::new();
         let host = Host { shared: shared.clone(), events: events.clone(), stop: stop.clone() };
         self.0.hosts.lock().insert(peer, host);
         let network = Network {
@@ -146,7 +147,8 @@ impl Fabric {
                 tokio::spawn(self.carry(from, to, near_end, far_end, cut.clone()));
                 let greeted = cut.clone();
                 tokio::spawn(async move {
-                    let (members, acceptors) = (&host.shared.members, &host.shared.acceptors);
+                    let members = &host.shared.members;
+                    let acceptors = &host.shared.acceptors;
                     greet(members, acceptors, from, protocol, Wire::Memory(far), greeted).await;
                 });
                 Ok(Opened { stream: Wire::Memory(near), cut })

@@ -43,7 +43,8 @@ fn introduce(members: &[(&Network, Role)]) {
 }
 
 async fn pair(a: Role, b: Role) -> (Network, Network) {
-    let (first, second) = (start().await, start().await);
+    let first = start().await;
+    let second = start().await;
     introduce(&[(&first, a), (&second, b)]);
     (first, second)
 }
@@ -189,7 +190,8 @@ async fn a_stranger_gets_a_handshake_and_nothing_more() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_peer_is_cut() {
     let coordinator = start().await;
-    let (removed, kept) = (start().await, start().await);
+    let removed = start().await;
+    let kept = start().await;
     introduce(&[(&coordinator, Role::Coordinator), (&removed, Role::Worker), (&kept, Role::Worker)]);
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
     let mut of_removed = within("open", removed.open(coordinator.peer(), Protocol::Session)).await.unwrap();
@@ -228,7 +230,8 @@ async fn many_opens_at_once_to_one_peer() {
     for round in 0..5 {
         // The first round also has to connect.
         let opens = (0..8).map(|_| {
-            let (network, peer) = (coordinator.clone(), worker.peer());
+            let network = coordinator.clone();
+            let peer = worker.peer();
             tokio::spawn(async move { echo_once(&network, peer, Protocol::Files).await })
         });
         for opened in futures::future::join_all(opens).await {
@@ -245,7 +248,8 @@ async fn a_flood_of_opens_does_not_end_the_connection() {
     let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let (_, mut held) = within("accept", session.next()).await.unwrap();
     let opens = (0..1_000).map(|_| {
-        let (network, peer) = (coordinator.clone(), worker.peer());
+        let network = coordinator.clone();
+        let peer = worker.peer();
         tokio::spawn(async move { network.open(peer, Protocol::Files).await.map(drop) })
     });
     for opened in within("flood", futures::future::join_all(opens)).await {
@@ -258,7 +262,8 @@ async fn a_flood_of_opens_does_not_end_the_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_per_peer_are_limited_and_come_back() {
     let coordinator = start().await;
-    let (worker, other) = (start().await, start().await);
+    let worker = start().await;
+    let other = start().await;
     introduce(&[(&coordinator, Role::Coordinator), (&worker, Role::Worker), (&other, Role::Worker)]);
     let mut incoming = coordinator.accept(Protocol::Data).unwrap();
     let mut held = Vec::new();

@@ -16,7 +16,8 @@ pub fn size(bytes: u64) -> String {
 
 /// Formats a duration, such as `1 h 22 min`, `4 min 10 s`, `3.2 s` or `40 ms`.
 pub fn duration(ms: u64) -> String {
-    let (seconds, minutes) = (ms / 1_000, ms / 60_000);
+    let seconds = ms / 1_000;
+    let minutes = ms / 60_000;
     match seconds {
         0 => format!("{ms} ms"),
         1..10 => format!("{}.{} s", seconds, ms % 1_000 / 100),

@@ -36,15 +36,20 @@ pub fn main(what: &Raft) -> Result<ExitCode> {
 
 /// The first seed with a violation.
 fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
     let bar = ProgressBar::new(what.seeds);
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left")?);
     let mut sums = Counts::default().named();
-    let (mut runs, mut virtual_ms, mut found) = (0, 0, None::<Report>);
+    let mut runs = 0;
+    let mut virtual_ms = 0;
+    let mut found = None::<Report>;
     std::thread::scope(|scope| {
         for _ in 0..what.jobs.clamp(1, 64) {
-            let (tell, next, stop) = (tell.clone(), &next, &stop);
+            let tell = tell.clone();
+            let next = &next;
+            let stop = &stop;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let number = next.fetch_add(1, Ordering::Relaxed);

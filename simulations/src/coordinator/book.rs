@@ -156,7 +156,8 @@ impl SharedClusterState {
         state: &mut Option<Arc<Cluster>>,
         bug: Option<Sabotage>,
     ) -> Result<(Arc<AppliedEntry>, Option<Batch>), String> {
-        let (LogPosition { term, index }, newest) = (entry.place, self.place().index);
+        let LogPosition { term, index } = entry.place;
+        let newest = self.place().index;
         if index == newest + 1 {
             // Drop this reference first, or `make_mut` would copy the state.
             let looks = state.take().is_some();

@@ -112,7 +112,9 @@ impl Coordinator {
     /// requests past their deadline.
     pub(super) fn look_at_requests(&mut self, world: &mut World) {
         let now_ms = self.clock_ms(world);
-        let (term, leader, me) = (self.raft.term(), self.raft.leader(), self.number);
+        let term = self.raft.term();
+        let leader = self.raft.leader();
+        let me = self.number;
         let Some(process) = &mut self.process else { return };
         let leads = process.leader.is_some();
         let front = &mut process.front;
@@ -175,7 +177,8 @@ impl Coordinator {
 
     /// Records the commit index for a read and asks a majority to confirm that this coordinator still leads.
     pub(super) fn ask_quorum(&mut self, world: &mut World, from: u32, read: u64) {
-        let (at_ms, index) = (self.clock_ms(world), self.raft.committed());
+        let at_ms = self.clock_ms(world);
+        let index = self.raft.committed();
         let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else { return };
         process.front.asked.push(PendingRead { from, read, index, at_ms });
         let words = self.raft.round(at_ms);

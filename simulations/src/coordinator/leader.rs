@@ -233,7 +233,9 @@ impl Coordinator {
         let host = cluster.host_by_peer(&peer(host.into()).to_string()).map(|host| host.key);
         let node = host.and_then(|host| cluster.nodes_on_host(host).next());
         let Some((node, pool)) = node.and_then(|node| Some((node, cluster.pool(node.pool)?))) else { return };
-        let (account, pool, node) = (node.account, pool.id.clone(), node.id.clone());
+        let account = node.account;
+        let pool = pool.id.clone();
+        let node = node.id.clone();
         let action = Action::NodeChange { pool, node, change: NodeChange::Reboot(option) };
         self.propose(world, account, action, Waiter::Nobody);
     }
@@ -459,7 +461,8 @@ impl Coordinator {
         if let Some(group) = group
             && group.core.wake()
         {
-            let (generation, pause_ms) = (group.generation, group.core.pause_ms(now));
+            let generation = group.generation;
+            let pause_ms = group.core.pause_ms(now);
             self.tree_timer(world, pause_ms, Timer::Group { pool, generation, work: GroupWork::Plan });
         }
     }
@@ -524,7 +527,8 @@ impl Coordinator {
                 Decision::Evict { .. } => world.counts.put_back += 1,
                 Decision::Recall { node, attempts } => {
                     world.counts.asked_back += attempts.len() as u64;
-                    let (node, attempts) = (*node, attempts.clone());
+                    let node = *node;
+                    let attempts = attempts.clone();
                     let message = LeaderMessage::Recall { node, attempts };
                     self.decide(world, |core, _, cluster| core.tell(cluster, node, message));
                     continue;
@@ -559,7 +563,8 @@ impl Coordinator {
         let due = leader.scaling.look(now, cluster);
         let mut actions: Vec<Action> = due.formulas.iter().filter_map(|formula| formula.run()).collect();
         if due.count_all || !due.uncounted.is_empty() {
-            let (mut sums, mut after) = (TaskSums::default(), None);
+            let mut sums = TaskSums::default();
+            let mut after = None;
             loop {
                 after = cluster.count_tasks(after, &mut sums);
                 if after.is_none() {
@@ -576,7 +581,8 @@ impl Coordinator {
 
     /// Proposes all due commands, or sets a timer for the next one if none is due.
     pub(super) fn look_what_is_due(&mut self, world: &mut World) {
-        let (now, now_ms) = (self.wall(world), world.now_ms());
+        let now = self.wall(world);
+        let now_ms = world.now_ms();
         let Some((cluster, leader)) = self.led() else { return };
         if leader.due_proposed > 0 {
             return; // Applying their entry calls this function again.

@@ -330,7 +330,8 @@ impl Raft {
 
     /// Returns the heartbeat messages, which resend all unacknowledged entries.
     pub fn beat(&mut self, now_ms: u64) -> Words {
-        let (last, committed) = (self.log.last().index, self.committed);
+        let last = self.log.last().index;
+        let committed = self.committed;
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
         // Rewind only followers that have acknowledged an entry: the logs of the other followers are still unknown.
         let known = followers.values_mut().filter(|follower| follower.stored > 0);
@@ -349,7 +350,8 @@ impl Raft {
 
     fn tell_followers(&mut self, now_ms: u64, is_due: impl Fn(&Log, &Follower) -> bool) -> Words {
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
-        let (log, committed) = (&self.log, self.committed);
+        let log = &self.log;
+        let committed = self.committed;
         let due = followers.iter_mut().filter(|(_, follower)| is_due(log, follower));
         due.map(|(member, follower)| {
             follower.is_behind = follower.next <= log.base.index;
@@ -456,7 +458,8 @@ impl Raft {
                 self.spread(now_ms)
             }
             Word::Gap { up_to, round_ms, learns } => {
-                let (base, next) = (self.log.base.index, self.log.last().index + 1);
+                let base = self.log.base.index;
+                let next = self.log.last().index + 1;
                 let Some(follower) = self.follower(from) else { return Vec::new() };
                 // Exclude a learner from majorities: it may have voted for another leader and forgotten that vote.
                 follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));

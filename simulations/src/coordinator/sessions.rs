@@ -64,7 +64,8 @@ impl Coordinator {
     /// Accepts a host's connection if this coordinator leads.
     pub fn accept(&mut self, session: SessionId, peer: u32) {
         if let Some((_, leader)) = self.led() {
-            let (stage, acks) = (Stage::Greeting, Acks::default());
+            let stage = Stage::Greeting;
+            let acks = Acks::default();
             let connection = Connection { peer, stage, session: Session::new(Limits::default()), acks };
             leader.connections.insert(session, connection);
             *leader.connected.entry(peer).or_default() += 1;
@@ -219,7 +220,8 @@ impl Coordinator {
         for message in chunks {
             self.say(world, id, message);
         }
-        let (session, attempts) = (id.0, plan.attempts());
+        let session = id.0;
+        let attempts = plan.attempts();
         let welcomed = WelcomedHost { host, session, boot, lease_ms, nodes: plan.nodes, attempts };
         let forgets = world.is_sabotaged(Sabotage::ReconcileTooEarly);
         self.decide(world, |core, now, cluster| {

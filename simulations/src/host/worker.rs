@@ -238,7 +238,8 @@ impl Worker {
 
     fn dial(&mut self, bench: &mut WorkerEnvironment) {
         let at_ms = bench.world.network.dial(bench.world.queue.now_ms());
-        let (host, worker) = (bench.host.number, bench.host.workers);
+        let host = bench.host.number;
+        let worker = bench.host.workers;
         bench.world.queue.at(at_ms, Event::Dialled { host, worker, coordinator: self.coordinator });
     }
 
@@ -309,7 +310,8 @@ impl Worker {
                 Ok(Accept::New) => {
                     self.told(bench, message);
                     if let Ok(Some(up_to)) = self.session.inbox.durable(number) {
-                        let (now_ms, is_waited_for) = (bench.clock_ms(), self.acks.due_ms().is_some());
+                        let now_ms = bench.clock_ms();
+                        let is_waited_for = self.acks.due_ms().is_some();
                         self.acks.rose(now_ms, up_to);
                         if !is_waited_for || self.acks.due_ms() <= Some(now_ms) {
                             self.acknowledge(bench, session);
@@ -389,7 +391,8 @@ impl Worker {
     }
 
     fn granted(&mut self, bench: &mut WorkerEnvironment, grant: lote_shared::protocol::host::NodeGrant) {
-        let (node, now) = (grant.node, self.now(bench));
+        let node = grant.node;
+        let now = self.now(bench);
         let memory = bench.host.disk.nodes.entry(node);
         memory.or_insert_with(|| SavedNodeState { grant: grant.clone(), notes: Vec::new() }).grant =
             grant.clone();
@@ -493,7 +496,8 @@ impl Worker {
             Timer::Acknowledge(session) => self.acknowledge(bench, session),
             Timer::Exited(exit) => self.exited(bench, exit),
             Timer::Refused(attempt) => {
-                let (error, message) = (SpawnError::Refused, LEASE_OVER.to_owned());
+                let error = SpawnError::Refused;
+                let message = LEASE_OVER.to_owned();
                 self.attempt_input(bench, attempt, Input::Process(ProcessEnd::NotSpawned { error, message }));
             }
             Timer::NodeTime(node) => {
@@ -598,7 +602,8 @@ impl Worker {
     }
 
     fn start_attempt(&mut self, bench: &mut WorkerEnvironment, node: NodeKey, work: Arc<Work>) {
-        let (attempt, started) = (work.launch.attempt, self.now(bench));
+        let attempt = work.launch.attempt;
+        let started = self.now(bench);
         let (machine, effects) = AttemptMachine::start(plan_of(&work.launch), started.ms);
         let context = Context { node, work, started };
         self.attempts.insert(attempt, Box::new(Running { context, machine, idle: None }));

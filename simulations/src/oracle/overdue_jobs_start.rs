@@ -42,7 +42,8 @@ fn last_limit(cluster: &Cluster) -> Option<Timestamp> {
 
 impl Promise {
     pub fn look(&mut self, cluster: &Cluster) -> Result<(), String> {
-        let (now, given) = (cluster.clock(), self.0.take());
+        let now = cluster.clock();
+        let given = self.0.take();
         let is_whole = || {
             cluster.hosts().all(|host| host.state == HostState::Joined)
                 && cluster.all_nodes().all(|node| cluster.node_accepts(node.key))

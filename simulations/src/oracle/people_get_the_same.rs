@@ -47,7 +47,8 @@ impl Shares {
     }
 
     pub fn check(&self) -> Result<(), String> {
-        let (least, most) = (self.got_ms.values().min(), self.got_ms.values().max());
+        let least = self.got_ms.values().min();
+        let most = self.got_ms.values().max();
         let (least, most) = least.zip(most).ok_or("no owner of a job got a slot")?;
         match (most - least) * 100 > most * PER_CENT_MAX {
             true => Err(format!("the shares differ by more than {PER_CENT_MAX} %: {:?}", self.got_ms)),

@@ -37,7 +37,8 @@ impl Results {
         *completed = Some(attempt.attempt);
         let exits = std::mem::take(of_number(&mut self.exits, key.0 as usize));
         let exit = exits.iter().rfind(|(of, _)| *of == attempt.attempt).map(|(_, exit_code)| *exit_code);
-        let (success, code) = (result == TaskResult::Success, task.exit_code);
+        let success = result == TaskResult::Success;
+        let code = task.exit_code;
         if success && exit != Some(0) {
             return Err(format!("task {key} succeeded, but the process of {attempt} ended with {exit:?}"));
         }

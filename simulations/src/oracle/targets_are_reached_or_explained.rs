@@ -5,7 +5,8 @@ use lote_coordinator::state::Cluster;
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     for pool in cluster.all_pools() {
         let nodes = cluster.nodes_of(pool.key, None).filter(|node| node.dedicated && node.leaving.is_none());
-        let (nodes, target) = (nodes.count() as u64, u64::from(pool.spec.target_dedicated));
+        let nodes = nodes.count() as u64;
+        let target = u64::from(pool.spec.target_dedicated);
         if nodes != target && pool.resize_errors.is_empty() {
             return Err(format!("pool `{}` has {nodes} nodes of {target} and no resize error", pool.id));
         }

@@ -87,7 +87,8 @@ impl Disks for Mounted {
         let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
         let (log, hand) = Log::open_by_hand(disk, options)?;
         self.hardware.lock().hand = Some(hand.clone());
-        let (hardware, mut chance) = (self.hardware.clone(), self.chance.clone());
+        let hardware = self.hardware.clone();
+        let mut chance = self.chance.clone();
         self.process.spawn(async move {
             loop {
                 if tokio::time::timeout(IDLE, hand.wanted()).await.is_err() {

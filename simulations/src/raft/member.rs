@@ -295,7 +295,8 @@ impl Machine for Watched {
         commands: &[Command],
         position: &mut dyn FnMut(&Batch) -> Vec<Write>,
     ) -> Result<Vec<Reply>, store::Error> {
-        let (mut applied, mut apart) = (None, Vec::new());
+        let mut applied = None;
+        let mut apart = Vec::new();
         let mut watch = |batch: &Batch| {
             let mut more = position(batch);
             applied = more.iter().find(|(key, _)| *key == Applied::key()).and_then(|(_, row)| row.clone());

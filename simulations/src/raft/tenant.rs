@@ -45,7 +45,8 @@ struct Inner {
 
 impl Tenant {
     pub fn new(world: Arc<World>, bug: Option<Bug>) -> Tenant {
-        let (clock, keeper) = (LeaseClock::new(), Keeper::new(Vec::new()));
+        let clock = LeaseClock::new();
+        let keeper = Keeper::new(Vec::new());
         let inner = Inner { clock, keeper, attempts: 0, losses: BTreeSet::new() };
         Tenant { world, bug, inner: Mutex::new(inner) }
     }
@@ -66,7 +67,8 @@ impl Tenant {
             let asking = async {
                 let (member, asked) = asked?;
                 tokio::time::sleep(way).await;
-                let (landlord, bug) = (asked.landlord.clone(), self.bug);
+                let landlord = asked.landlord.clone();
+                let bug = self.bug;
                 let renewing = asked.process.spawn(async move { landlord.renew(bug).await });
                 let lease_ms = renewing.await.ok()??;
                 tokio::time::sleep(way).await;

@@ -72,7 +72,9 @@ impl Conditions for Weather {
 
     fn delay(&self, from: PeerId, to: PeerId) -> Duration {
         let mut inner = self.0.lock();
-        let (random, lost, slow_ms) = (inner.random, inner.lost_per_million, inner.slow_ms);
+        let random = inner.random;
+        let lost = inner.lost_per_million;
+        let slow_ms = inner.slow_ms;
         let new = || {
             let mut name = from.to_bytes();
             name.extend(to.to_bytes());

@@ -110,7 +110,8 @@ impl World {
 
     /// Records a member's vote for a candidate or an established leader.
     pub fn voted(&self, member: MemberId, vote: &Vote<MemberId>) {
-        let (term, candidate) = (vote.leader_id.term, vote.leader_id.node_id);
+        let term = vote.leader_id.term;
+        let candidate = vote.leader_id.node_id;
         let payload = [term.to_le_bytes(), candidate.to_le_bytes()].concat();
         self.note(Source::Member(member), "votes", &payload, || format!("for {candidate} in term {term}"));
         if candidate != member && !vote.committed {

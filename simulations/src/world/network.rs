@@ -154,7 +154,8 @@ impl<M> Network<M> {
 
     /// Returns the arrival times of a message between coordinators: no time if it is lost, two times if it is duplicated.
     pub fn letter(&mut self, now_ms: u64, from: Machine, to: Machine) -> impl Iterator<Item = u64> + use<M> {
-        let (first, second) = (now_ms + self.delay(), now_ms + self.delay());
+        let first = now_ms + self.delay();
+        let second = now_ms + self.delay();
         // A cut in either direction loses the message, because real connections need both directions.
         let arrives = !self.is_cut(from, to) && !self.stream.chance(self.settings.letters_lost);
         let again = arrives && self.stream.chance(self.settings.letters_doubled);
@@ -287,7 +288,8 @@ impl<M> Network<M> {
     /// Removes one cut from a path. After the last cut, waiting messages arrive with a new delay, and each side learns
     /// if its peer closed the session during the cut.
     pub fn heal(&mut self, now_ms: u64, way: Way) -> (Due<Arrival>, Due<Notice>) {
-        let (mut arrivals, mut notices) = (Vec::new(), Vec::new());
+        let mut arrivals = Vec::new();
+        let mut notices = Vec::new();
         let Some(cut) = self.cuts.get_mut(&way) else { return (arrivals, notices) };
         cut.depth -= 1;
         if cut.depth > 0 {
@@ -336,7 +338,8 @@ mod tests {
 
     impl Rig {
         fn new(seed: u64) -> Rig {
-            let (letters_lost, letters_doubled) = (100_000, 100_000);
+            let letters_lost = 100_000;
+            let letters_doubled = 100_000;
             let settings = NetworkSettings {
                 delay_min_ms: 1,
                 delay_max_ms: 50,
@@ -522,7 +525,8 @@ mod tests {
     #[test]
     fn letters_arrive_once_twice_or_never() {
         let mut network = Rig::new(5).network;
-        let (one, other) = (Machine::Coordinator(1), Machine::Coordinator(2));
+        let one = Machine::Coordinator(1);
+        let other = Machine::Coordinator(2);
         let mut times = [0; 3];
         for _ in 0..1_000 {
             times[network.letter(0, one, other).count()] += 1;

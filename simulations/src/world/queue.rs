@@ -77,7 +77,8 @@ impl<E> Queue<E> {
     }
 
     fn keep(&mut self, event: E) -> u32 {
-        let (number, kept) = (self.free, Slot { event: Some(event), next: NONE });
+        let number = self.free;
+        let kept = Slot { event: Some(event), next: NONE };
         match self.slots.get_mut(number as usize) {
             Some(slot) => {
                 self.free = slot.next;

@@ -90,7 +90,8 @@ pub struct Trace {
 impl Trace {
     /// Creates a trace that keeps the last `keep` events as text, and passes every event to the listener.
     pub fn new(keep: usize, listener: Option<Listener>) -> Trace {
-        let (hasher, piece) = (blake3::Hasher::new(), Vec::with_capacity(PIECE_BYTES));
+        let hasher = blake3::Hasher::new();
+        let piece = Vec::with_capacity(PIECE_BYTES);
         Trace { hasher, piece, events: 0, keep, lines: VecDeque::new(), listener }
     }
 

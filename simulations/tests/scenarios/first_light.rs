@@ -52,7 +52,9 @@ fn small() -> Scenario {
 
 #[test]
 fn the_same_seed_is_the_same_run_and_another_is_not() {
-    let (first, again, other) = (run(&small(), 11), run(&small(), 11), run(&small(), 12));
+    let first = run(&small(), 11);
+    let again = run(&small(), 11);
+    let other = run(&small(), 12);
     assert_eq!(first, again);
     assert_ne!(first.hash, other.hash);
     assert!(first.counts.faults > 0 && first.is_clean(), "{first}");

@@ -18,7 +18,8 @@ fn check(bug: Bug, known: u64, expected: &[&str]) {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    let (first, second) = (run(1), run(1));
+    let first = run(1);
+    let second = run(1);
     assert_eq!(first, second);
     assert_ne!(first.hash, run(2).hash);
 }

@@ -45,7 +45,8 @@ impl Host {
         let folder = folder.join(&self.name);
         std::fs::create_dir_all(&folder)?;
         let network = Network::start(Config::new(self.identity, Vec::new())).await?;
-        let (outgoing, clock) = (Outgoing::new(), Clock::new());
+        let outgoing = Outgoing::new();
+        let clock = Clock::new();
         let (events, session) = mpsc::channel(EVENTS_MAX);
         let task = SessionTask {
             coordinators: Coordinators::open(&folder, network.clone(), &self.coordinators),

@@ -67,7 +67,8 @@ async fn main() -> anyhow::Result<()> {
 /// Makes a host a member of the cluster.
 async fn admit(token: &Token, number: usize, cores: u32) -> anyhow::Result<Host> {
     let identity = Identity::ephemeral();
-    let (name, machine) = (format!("host-{number}"), format!("{number:016x}"));
+    let name = format!("host-{number}");
+    let machine = format!("{number:016x}");
     let newcomer = Newcomer { name: name.clone(), machine: machine.clone(), ..Newcomer::default() };
     let mut answer = client::join(token, &identity, &newcomer).await;
     for _ in 1..TRIES {

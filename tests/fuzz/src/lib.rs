@@ -34,10 +34,12 @@ pub fn bounded<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 
 /// Runs `work`, and panics if its CPU time exceeds `time` or its peak memory exceeds `memory` bytes.
 pub fn within<T>(time: Duration, memory: usize, work: impl FnOnce() -> T) -> T {
-    let (began, held) = (processor(), HELD.load(Relaxed));
+    let began = processor();
+    let held = HELD.load(Relaxed);
     MOST.store(held, Relaxed);
     let done = work();
-    let (took, most) = (processor().saturating_sub(began), MOST.load(Relaxed).saturating_sub(held));
+    let took = processor().saturating_sub(began);
+    let most = MOST.load(Relaxed).saturating_sub(held);
     assert!(took <= time, "it took {took:?}; {time:?} are allowed");
     assert!(most <= memory, "it took {most} bytes of memory; {memory} are allowed");
     done

@@ -71,7 +71,9 @@ fn calculates(bytes: &[u8]) {
             }
             17 if parts.len() > 2 => {
                 let mut take = || parts.pop().expect("there are three");
-                let (otherwise, then, when) = (take(), take(), take());
+                let otherwise = take();
+                let then = take();
+                let when = take();
                 let text = format!("{}?{}:{}", bracketed(when.0, when.2, 1), then.0, otherwise.0);
                 parts.push((text, if when.1 != 0.0 { then.1 } else { otherwise.1 }, 0));
                 continue;
@@ -83,9 +85,10 @@ fn calculates(bytes: &[u8]) {
             }
         };
         if parts.len() > 1 {
-            let (right, left) = (parts.pop().expect("there are two"), parts.pop().expect("there are two"));
-            let (of_left, of_right) =
-                (bracketed(left.0, left.2, rank), bracketed(right.0, right.2, rank + 1));
+            let right = parts.pop().expect("there are two");
+            let left = parts.pop().expect("there are two");
+            let of_left = bracketed(left.0, left.2, rank);
+            let of_right = bracketed(right.0, right.2, rank + 1);
             parts.push((format!("{of_left}{operator}{of_right}"), calculate(left.1, right.1), rank));
         }
     }

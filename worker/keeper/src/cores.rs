@@ -62,7 +62,8 @@ impl Keeper {
 pub(super) fn run_mover(keeper: &Arc<Keeper>) {
     loop {
         let mut state = keeper.lock();
-        let (wanted, mut moves) = (state.shared_cores.clone(), Vec::new());
+        let wanted = state.shared_cores.clone();
+        let mut moves = Vec::new();
         for (key, entry) in state.table.entries.iter_mut().filter(|(_, entry)| entry.main.is_some()) {
             if let Some(cores) = entry.shared_cores.as_mut().filter(|cores| **cores != wanted) {
                 moves.push((key.clone(), std::mem::replace(cores, wanted.clone())));
@@ -80,7 +81,8 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
             let owners = warden::owners(&keeper.lock().table);
             let members = keeper.members(&processes, &owners).by_key;
             for (key, before) in &moves {
-                let (before, wanted) = (set_of(before), set_of(&wanted));
+                let before = set_of(before);
+                let wanted = set_of(&wanted);
                 members
                     .get(key)
                     .into_iter()

@@ -76,7 +76,8 @@ pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
     // new descriptor.
     unsafe {
         let program = OwnedFd::from_raw_fd(bpf(PROG_LOAD, &load)?);
-        let (group, program) = (group.as_raw_fd(), program.as_raw_fd());
+        let group = group.as_raw_fd();
+        let program = program.as_raw_fd();
         bpf(PROG_ATTACH, &Attach { group, program, kind: ATTACH_CGROUP_DEVICE, flags: ALLOW_MULTI }).map(drop)
     }
 }

@@ -70,7 +70,8 @@ impl Groups {
     pub fn open(id: &str, record: &Path) -> Option<Groups> {
         let own = group_of("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        let (name, above) = (format!("lote-{id}"), place(&mounts, &own)?);
+        let name = format!("lote-{id}");
+        let above = place(&mounts, &own)?;
         let directory = above.join(&name);
         let earlier = fs::read_to_string(record).ok().and_then(|group| place(&mounts, &group));
         for folder in earlier.map(|above| above.join(&name)).iter().chain([&directory]) {
@@ -270,7 +271,8 @@ fn place(mounts: &str, group: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut fields = mount.split(' ').skip(3);
-        let (root, point) = (fields.next()?, fields.next()?);
+        let root = fields.next()?;
+        let point = fields.next()?;
         let below = Path::new(group).strip_prefix(root).ok()?;
         file_system.starts_with("cgroup2 ").then(|| Path::new(point).join(below))
     })

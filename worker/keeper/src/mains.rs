@@ -74,7 +74,8 @@ pub struct Mains {
 impl Mains {
     /// Creates an empty file, replacing the file of any earlier keeper.
     pub fn create(path: &Path) -> io::Result<Mains> {
-        let (file, boot) = (File::create(path)?, boot());
+        let file = File::create(path)?;
+        let boot = boot();
         // Ignore a full disk: the next keeper can work without this file.
         let _ = file.write_all_at(boot.as_bytes(), 0);
         Ok(Mains { file, first_line: boot.len() as u64, lines: BTreeMap::new(), free: Vec::new() })

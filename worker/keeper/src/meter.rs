@@ -151,7 +151,8 @@ fn weigh(
     processes: Vec<(u32, tree::Process)>,
     limit_mib: u64,
 ) {
-    let (all, name) = (Arc::clone(&weighed), key.clone());
+    let all = Arc::clone(&weighed);
+    let name = key.clone();
     let work = move || {
         priorities::run_behind();
         let began_ms = sys::boottime_ms();

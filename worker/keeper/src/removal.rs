@@ -147,7 +147,8 @@ mod tests {
         fs::create_dir_all(base.path().join("closed/open")).unwrap();
         fs::set_permissions(base.path().join("closed/open"), PermissionsExt::from_mode(0o755)).unwrap();
         let open = |path: &Path| fs::File::open(path).unwrap();
-        let (parent, closed) = (open(base.path()), open(&base.path().join("closed")));
+        let parent = open(base.path());
+        let closed = open(&base.path().join("closed"));
         let name = move_up(closed.as_fd(), c"open", parent.as_fd()).unwrap();
         let moved = fs::metadata(base.path().join(name.to_str().unwrap())).unwrap();
         assert_eq!(moved.permissions().mode() & 0o777, 0o700);
@@ -192,7 +193,8 @@ mod tests {
     #[test]
     fn no_tree_is_too_deep() {
         let base = tempfile::tempdir().unwrap();
-        let (top, outside) = (base.path().join("top"), base.path().join("outside"));
+        let top = base.path().join("top");
+        let outside = base.path().join("outside");
         fs::create_dir_all(&outside).unwrap();
         fs::write(outside.join("keep"), "x").unwrap();
         fs::create_dir_all(top.join("closed/a")).unwrap();

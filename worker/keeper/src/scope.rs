@@ -46,7 +46,8 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
     if !needed.iter().all(|path| Path::new(path).exists()) {
         return None;
     }
-    let (cores, usable) = (cores::allowed(), std::thread::available_parallelism().ok()?.get());
+    let cores = cores::allowed();
+    let usable = std::thread::available_parallelism().ok()?.get();
     let mut properties = vec![
         "Delegate=yes".to_owned(),
         "TasksMax=infinity".to_owned(),

@@ -205,7 +205,8 @@ fn pointers(strings: &[CString]) -> Vec<*mut libc::c_char> {
 /// Marks the open descriptors close-on-exec, because the keeper's parent may have leaked some. Needs Linux 5.11.
 pub fn keep_files() {
     const CLOSE_ON_EXEC: libc::c_uint = 4;
-    let (first, last): (libc::c_uint, libc::c_uint) = (3, libc::c_uint::MAX);
+    let first: libc::c_uint = 3;
+    let last: libc::c_uint = libc::c_uint::MAX;
     // SAFETY: a plain system call on numbers; nothing is closed here.
     unsafe { libc::syscall(libc::SYS_close_range, first, last, CLOSE_ON_EXEC) };
 }
@@ -385,7 +386,8 @@ fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Op
     arguments.flags |= CLONE_CLEAR_SIGHAND | (libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs() as u64;
     arguments.stack = stack.as_mut_ptr() as u64;
     arguments.stack_size = (STACK * size_of::<u128>()) as u64;
-    let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
+    let mut all = MaybeUninit::uninit();
+    let mut before = MaybeUninit::uninit();
     let mut child = libc::SYS_clone3;
 
     // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never returns. The child has no signal handlers,
@@ -484,7 +486,8 @@ fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Res
 /// Only in the child of a fork.
 unsafe fn set_no_new_privs() -> bool {
     // The kernel checks all bits of these arguments, so they must have the full width.
-    let (on, nothing): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    let on: libc::c_ulong = 1;
+    let nothing: libc::c_ulong = 0;
     let option = libc::c_long::from(libc::PR_SET_NO_NEW_PRIVS);
     // SAFETY: a plain system call on numbers.
     unsafe { libc::syscall(libc::SYS_prctl, option, on, nothing, nothing, nothing) != -1 }

@@ -82,7 +82,9 @@ fn parse_stat(stat: &str) -> Option<Process> {
         return None;
     }
     let mut number = || fields.next()?.parse::<u32>().ok();
-    let (parent, group, session) = (number()?, number()?, number()?);
+    let parent = number()?;
+    let group = number()?;
+    let session = number()?;
     // Fields 7 to 21 lie between the session and the start time.
     let start_ticks = fields.nth(15)?.parse().ok()?;
     Some(Process { parent, group, session, start_ticks })
@@ -247,7 +249,8 @@ pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
 /// Kills the processes that an earlier keeper of this directory left: its recorded main processes, and processes whose marker starts with
 /// `prefix`. They do not descend from this keeper.
 pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
-    let (mut killed, mut sessions) = (0, BTreeSet::new());
+    let mut killed = 0;
+    let mut sessions = BTreeSet::new();
     // Repeat the search, because a process may fork during a round.
     for _ in 0..50 {
         let processes = processes();

@@ -222,7 +222,8 @@ impl AttemptActor {
             &node.grant,
             whose,
         );
-        let (transfer, tick) = (None, None);
+        let transfer = None;
+        let tick = None;
         Some(AttemptActor {
             machine,
             host,
@@ -603,7 +604,8 @@ impl Actor for AttemptActor {
         }
         match self.subject.identity() {
             UserIdentity::Person(person) if !person.is_root() && self.user.is_ok() && !first.is_empty() => {
-                let (host, person) = (Arc::clone(&self.host), person.clone());
+                let host = Arc::clone(&self.host);
+                let person = person.clone();
                 let found = async move { host.people.here(&person).await };
                 ctx.spawn(found.into_actor(self).map(move |found, actor, ctx| {
                     actor.user = found.and_then(|person| {

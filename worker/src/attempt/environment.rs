@@ -151,7 +151,8 @@ mod tests {
     fn build(task: bool, job: &[(&str, &str)], own: &[(&str, &str)]) -> BTreeMap<String, String> {
         let node = NodeLayout::new("/r".into());
         let directories = if task { node.task("j", "t").unwrap() } else { node.startup() };
-        let (job, own) = (settings(job), settings(own));
+        let job = settings(job);
+        let own = settings(own);
         environment(&Sources {
             grant: &grant(),
             node: &node,

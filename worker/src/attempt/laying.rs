@@ -200,7 +200,9 @@ fn can_share(file: &File) -> bool {
 /// Reflinks the chunk's whole blocks from the cache into the file (copy-on-write), and copies the rest.
 fn share(cache: &ChunkStore, piece: Piece, file: &File) -> io::Result<()> {
     let chunk = File::open(cache.path(piece.id))?;
-    let (mut from, mut to, mut left) = (0, piece.start, piece.length as usize);
+    let mut from = 0;
+    let mut to = piece.start;
+    let mut left = piece.length as usize;
     while left > 0 {
         match rustix::fs::copy_file_range(&chunk, Some(&mut from), file, Some(&mut to), left)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -106,7 +106,8 @@ mod tests {
     #[ignore = "needs docker"]
     fn with_a_login_docker_knows_its_context() {
         let folder = tempfile::tempdir().unwrap();
-        let (settings, directory) = (folder.path().join("settings"), folder.path().join("login"));
+        let settings = folder.path().join("settings");
+        let directory = folder.path().join("login");
         let docker = |settings: &Path, arguments: &[&str]| {
             let said =
                 std::process::Command::new("docker").arg("--config").arg(settings).args(arguments).output();

@@ -329,7 +329,8 @@ impl AttemptMachine {
                 smallvec![Effect::Coordinated]
             }
             (Step::Uploading { result, survivors, .. }, Input::Uploaded(failure)) => {
-                let (outcome, survivors) = (uploaded(*result, failure), *survivors);
+                let outcome = uploaded(*result, failure);
+                let survivors = *survivors;
                 self.finish(outcome, survivors)
             }
             // Ignore a late result of a cancelled step.
@@ -387,7 +388,8 @@ impl AttemptMachine {
 
     /// Ends the attempt from outside. A kill or a host shutdown takes precedence over a time limit that has just expired.
     fn end(&mut self, ending: Ending, grace_ms: u64) -> Effects {
-        let (before, is_only_warned) = (self.ending.replace(ending), self.requeue_ms.take().is_some());
+        let before = self.ending.replace(ending);
+        let is_only_warned = self.requeue_ms.take().is_some();
         match self.step {
             // While the directories are being created, the attempt ends when that step returns.
             Step::Preparing | Step::Done => Effects::new(),

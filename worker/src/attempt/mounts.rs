@@ -48,7 +48,8 @@ fn find(table: &str, share: &str) -> Option<PathBuf> {
         let source = of_system.split(' ').nth(1)?;
         let mut fields = mount.split(' ').skip(3);
         // A mount of only a subdirectory of the share does not match.
-        let (part, at) = (fields.next()?, fields.next()?);
+        let part = fields.next()?;
+        let at = fields.next()?;
         (part == "/" && plain(&unescaped(source)) == wanted).then(|| PathBuf::from(unescaped(at)))
     };
     table.lines().rev().find_map(place)

@@ -31,7 +31,8 @@ impl RunEnd<'_> {
                 format!("{cancelled} DUE TO PREEMPTION *** It left its GPUs idle while another job waited.")
             }
             (AttemptOutcome::WallClock { .. }, _) => {
-                let (run, limit) = (duration(self.run_ms), duration(self.limit_ms?));
+                let run = duration(self.run_ms);
+                let limit = duration(self.limit_ms?);
                 format!(
                     "{cancelled} DUE TO TIME LIMIT *** It ran for {run}, and its limit is {limit} (--time)."
                 )

@@ -135,7 +135,8 @@ mod tests {
     async fn streams_go_where_they_are_to_go() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-        let (a, b) = (path("a b"), path("$b"));
+        let a = path("a b");
+        let b = path("$b");
         let command = ["sh", "-c", "echo out; echo \"$1\" >&2", "x", "an error"].map(str::to_owned);
         let run = async |to: OutputTo| {
             prepare(to.clone(), None).await.unwrap();

@@ -328,7 +328,8 @@ impl OwnStore {
         mode: u32,
         must: bool,
     ) -> Result<bool, Error> {
-        let (cache, target) = (self.cache.clone(), target.to_owned());
+        let cache = self.cache.clone();
+        let target = target.to_owned();
         let lay = move || {
             if !cache::touch(&cache, &manifest) && !must {
                 return Ok(false);
@@ -353,8 +354,10 @@ impl OwnStore {
         let path = target.to_owned();
         let file = blocking(move || laying::create(&path, mode)).await?;
         let coming = Coming::new();
-        let (cache, arriving) = (self.cache.clone(), self.swarm.arriving.clone());
-        let (content, seen) = (*manifest, coming.seen());
+        let cache = self.cache.clone();
+        let arriving = self.swarm.arriving.clone();
+        let content = *manifest;
+        let seen = coming.seen();
         let target = laying::target(target, &file, manifest);
         let direct = target.clone();
         let laying = tokio::task::spawn_blocking(move || {
@@ -365,7 +368,8 @@ impl OwnStore {
             tracing::info!(%error, "other hosts did not deliver a file; fetching the rest from a coordinator");
         }
         if matches!(brought, Ok(true)) {
-            let (cache, manifest) = (self.cache.clone(), *manifest);
+            let cache = self.cache.clone();
+            let manifest = *manifest;
             blocking(move || Ok(cache::touch(&cache, &manifest))).await?;
         }
         drop(coming);
@@ -412,7 +416,8 @@ impl OwnStore {
     ) -> Result<u64, Error> {
         let (mut headers, metadata) = blob_headers(headers)?;
         let _hold = self.cache.hold();
-        let (cache, file) = (self.cache.clone(), file.to_owned());
+        let cache = self.cache.clone();
+        let file = file.to_owned();
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);
         let (manifest, digest) = blocking(move || {

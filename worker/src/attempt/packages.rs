@@ -42,14 +42,16 @@ pub async fn deploy(
     }
     let parent = target.parent().unwrap_or(root).to_owned();
     let name = version.folded();
-    let (zip, unpacked) = (parent.join(format!(".{name}.zip")), parent.join(format!(".{name}.new")));
+    let zip = parent.join(format!(".{name}.zip"));
+    let unpacked = parent.join(format!(".{name}.new"));
     tokio::fs::create_dir_all(&parent).await.map_err(|error| failed(error.to_string()))?;
     let file = FileToFetch::at(url);
     let fetched = retrying(retries, || source.fetch(&file, &zip, 0o600)).await;
     let result = match fetched {
         Err(error) => Err(failed(error.to_string())),
         Ok(_) => {
-            let (from, to) = (zip.clone(), unpacked.clone());
+            let from = zip.clone();
+            let to = unpacked.clone();
             let work = move || {
                 unpack(&from, &to)?;
                 // Sync before the rename, or a power loss could leave empty files. One `syncfs` is faster than a sync per file.

@@ -193,7 +193,8 @@ fn lines(end: &str) -> Vec<Line<'_>> {
             Some((_, last)) => (true, behind_bar(last)),
             None => (false, line),
         };
-        let (text, is_indented) = (line.trim(), line.starts_with(char::is_whitespace));
+        let text = line.trim();
+        let is_indented = line.starts_with(char::is_whitespace);
         let part;
         (part, within) = follow(text, is_indented, within);
         if text.contains(char::is_alphanumeric) {

@@ -161,7 +161,9 @@ pub async fn retrying<T, F>(retries: Retries, mut operation: impl FnMut() -> F) 
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let (mut left, mut delay, mut waited) = (retries.count, retries.first_delay, Duration::ZERO);
+    let mut left = retries.count;
+    let mut delay = retries.first_delay;
+    let mut waited = Duration::ZERO;
     loop {
         let error = match operation().await {
             Err(error) if error.is_transient() => error,

@@ -89,7 +89,8 @@ pub async fn upload_all(
     for file in files {
         let looked = file.pattern.clone();
         let container = &file.destination.url;
-        let (wanted, place_) = ((*file).clone(), place.clone());
+        let wanted = (*file).clone();
+        let place_ = place.clone();
         let found = tokio::task::spawn_blocking(move || place_.as_task(|| Ok(find(&wanted, &place_)))).await;
         let OutputMatches { items, obstacles } = match found.map_err(io::Error::other).flatten() {
             Ok(wanted) => wanted,
@@ -158,7 +159,8 @@ fn shortened(path: &Path) -> String {
 
 /// Opens a file with the task's permissions. Later changes to the path do not affect the open file.
 async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
-    let (path, place) = (path.to_owned(), place.clone());
+    let path = path.to_owned();
+    let place = place.clone();
     let open = move || match place.reader {
         Reader::Container => match place.of_container(&path) {
             Some(root) => open_below(&root, &path),

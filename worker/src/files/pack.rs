@@ -69,7 +69,9 @@ pub fn append(pack: &mut Vec<u8>, task: &str, items: &[Item]) -> io::Result<Slot
 /// Lists the tasks in a pack. If a crash truncated the pack, the list ends there.
 pub fn tasks(pack: &File) -> io::Result<Vec<(SmolStr, Slot)>> {
     let length = u32::try_from(pack.metadata()?.len()).map_err(io::Error::other)?;
-    let (mut found, mut at, mut head) = (Vec::new(), 0, [0; SIZE_BYTES + 1 + u8::MAX as usize]);
+    let mut found = Vec::new();
+    let mut at = 0;
+    let mut head = [0; SIZE_BYTES + 1 + u8::MAX as usize];
     loop {
         let read = pack.read_at(&mut head, u64::from(at))?;
         let Some((size, rest)) = head[..read].split_first_chunk::<SIZE_BYTES>() else { return Ok(found) };

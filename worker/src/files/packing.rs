@@ -95,7 +95,8 @@ impl Packs {
         }
         let root = Root::at(&self.root)?;
         let _moving = self.moving.write();
-        let (mut bytes, mut slots) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut slots = Vec::new();
         for task in tasks {
             if let Some(items) = root.read_small(&format!("{directory}/{}", task.name)) {
                 slots.push((task, pack::append(&mut bytes, &task.name, &items)?));
@@ -108,7 +109,8 @@ impl Packs {
             index.add(&bytes, slots.iter().map(|(task, slot)| (task.name.clone(), *slot)).collect())?;
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
-                let (real, wanted) = (self.root.join(directory).join(name.as_str()), self.wanted.lock());
+                let real = self.root.join(directory).join(name.as_str());
+                let wanted = self.wanted.lock();
                 // Move the directory only if its job is still to be packed: the directory may have been reused or removed since it was
                 // read.
                 let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
@@ -126,12 +128,15 @@ impl Packs {
 impl Root {
     /// Reads a whole task's directory, if it is small and has nothing but directories and files that its task could read.
     fn read_small(&self, task: &str) -> Option<Vec<Item>> {
-        let (mut items, mut waiting, mut room) = (Vec::new(), vec![String::new()], BYTES_MAX);
+        let mut items = Vec::new();
+        let mut waiting = vec![String::new()];
+        let mut room = BYTES_MAX;
         while let Some(name) = waiting.pop() {
             let path = format!("{task}/{name}");
             let path = path.trim_end_matches('/');
             let stat = fstat(self.open(path, OFlags::PATH | OFlags::NOFOLLOW).ok()?).ok()?;
-            let (properties, mut content) = (properties(&stat), Vec::new());
+            let properties = properties(&stat);
+            let mut content = Vec::new();
             room = room.checked_sub(properties.length.saturating_add(name.len() as u64))?;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {

@@ -209,7 +209,8 @@ impl Packs {
         job: &Path,
         work: impl FnOnce(&mut Index) -> io::Result<T>,
     ) -> io::Result<T> {
-        let (folder, mut indexes) = (self.root.join(job).join(FOLDER), self.indexes.lock());
+        let folder = self.root.join(job).join(FOLDER);
+        let mut indexes = self.indexes.lock();
         let known = indexes.iter().position(|index| index.folder == folder).and_then(|at| indexes.remove(at));
         // Discard the cached index if its folder is gone: an operator or a file request may have removed the job's directory.
         let mut index =

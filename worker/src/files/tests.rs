@@ -159,7 +159,8 @@ fn lists_are_sorted_paged_and_bounded() {
     assert_eq!(tree.list("", "", false, None, 1000), (vec!["a/".into(), "a.txt".into(), "z/".into()], false));
     // Paging gives the same result for every page size.
     for page in 1..=all.len() as u32 {
-        let (mut found, mut after) = (Vec::new(), None::<String>);
+        let mut found = Vec::new();
+        let mut after = None::<String>;
         loop {
             let (names, more) = tree.list("", "", true, after.as_deref(), page);
             assert!(names.len() as u32 <= page);

@@ -29,7 +29,9 @@ impl Folders {
         tokio::time::sleep(OUTPUT_EVERY / 8).await;
 
         loop {
-            let (this, stage, mut next) = (Arc::clone(&self), stage.clone(), sent.clone());
+            let this = Arc::clone(&self);
+            let stage = stage.clone();
+            let mut next = sent.clone();
             let pieces =
                 blocking(move || Ok((new_output(&stage, &mut next, || this.base_of(&stage))?, next)));
             // After a failure the next piece has these lines again.

@@ -24,7 +24,8 @@ impl Folders {
         shown_at: PathBuf,
         retries: Retries,
     ) -> Result<(), String> {
-        let (this, own) = (Arc::clone(&self), stage.clone());
+        let this = Arc::clone(&self);
+        let own = stage.clone();
         let found = blocking(move || this.record_of_ended(&own, record)).await;
         let Some(record) = found.map_err(|error| error.to_string())? else { return Ok(()) };
 
@@ -90,7 +91,8 @@ impl Folders {
         let stored = stored.await;
         match &stored {
             Ok(None) => {
-                let (this, stage) = (Arc::clone(self), stage.clone());
+                let this = Arc::clone(self);
+                let stage = stage.clone();
                 let _ = tokio::task::spawn_blocking(move || this.remove_stored(&stage)).await;
             }
             Ok(Some(_)) => {}
@@ -106,7 +108,9 @@ impl Folders {
         retries: Retries,
     ) -> io::Result<Changes> {
         let has_base = record.boot == self.boot || self.unpack_base_again(record, retries).await;
-        let (this, stage, record) = (Arc::clone(self), stage.clone(), record.clone());
+        let this = Arc::clone(self);
+        let stage = stage.clone();
+        let record = record.clone();
         blocking(move || {
             let is_untouched = fs::read_dir(stage.upper(0))?.next().is_none();
             let base = if has_base && !is_untouched { this.base_of(&stage)? } else { Base::default() };

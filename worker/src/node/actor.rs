@@ -244,7 +244,8 @@ impl NodeActor {
         self.packs.stop(&work.job.job_id);
         let attempt = work.launch.attempt;
         let parent = AttemptRecipients::of(&ctx.address());
-        let (host, context) = (Arc::clone(&self.host), Arc::clone(&self.context));
+        let host = Arc::clone(&self.host);
+        let context = Arc::clone(&self.context);
         let now = self.host.clock.now();
         self.log.begins(now.time, attempt, &work.job.job_id, &work.launch.spec.id.to_string());
         match AttemptActor::new(host, context, AttemptSubject::Task(work), now, parent) {
@@ -255,7 +256,8 @@ impl NodeActor {
                 self.attempts.insert(attempt, actor.start());
             }
             None => {
-                let (name, outcome) = (AttemptName::Task(attempt), unnameable());
+                let name = AttemptName::Task(attempt);
+                let outcome = unnameable();
                 ctx.notify(Done { result: None, name, outcome, survivors: 0, said: Some(String::new()) });
             }
         }
@@ -265,7 +267,8 @@ impl NodeActor {
         let Some(task) = self.context.grant.start_task.clone() else { return };
         let subject = AttemptSubject::Start { task: Box::new(task), run };
         let parent = AttemptRecipients::of(&ctx.address());
-        let (host, context) = (Arc::clone(&self.host), Arc::clone(&self.context));
+        let host = Arc::clone(&self.host);
+        let context = Arc::clone(&self.context);
         let actor = AttemptActor::new(host, context, subject, self.host.clock.now(), parent);
         self.start = actor.map(|actor| (run, actor.start()));
     }
@@ -291,7 +294,8 @@ impl NodeActor {
         self.adopt(adopted, ctx);
         ctx.spawn(work.into_actor(self).map(|result, actor, ctx| {
             if result.is_ok() {
-                let (root, packs) = (actor.context.layout.root.clone(), Arc::clone(&actor.packs));
+                let root = actor.context.layout.root.clone();
+                let packs = Arc::clone(&actor.packs);
                 actor.roots.insert(
                     actor.node(),
                     Served { root, packs, log: actor.log.clone(), keeper: actor.host.keeper.clone() },
@@ -314,7 +318,8 @@ impl NodeActor {
     fn adopt(&mut self, adopted: Vec<Adopted>, ctx: &mut Context<Self>) {
         for Adopted { subject, started, end } in adopted {
             let parent = AttemptRecipients::of(&ctx.address());
-            let (host, context) = (Arc::clone(&self.host), Arc::clone(&self.context));
+            let host = Arc::clone(&self.host);
+            let context = Arc::clone(&self.context);
             let Some(actor) = AttemptActor::adopt(host, context, subject.clone(), started, parent) else {
                 continue;
             };
@@ -341,7 +346,8 @@ impl NodeActor {
         let directories: Vec<(Option<PathBuf>, String)> =
             tasks.map(|task| (directories::set_aside(&root.join(&task), &aside), task)).collect();
         let packs = Arc::clone(&self.packs);
-        let (kept, node) = (self.host.kept_logs.clone(), self.context.grant.node_id.clone());
+        let kept = self.host.kept_logs.clone();
+        let node = self.context.grant.node_id.clone();
         self.removals.spawn_blocking(move || {
             for (directory, task) in directories {
                 if let Err(error) = packs.erase(&task) {
@@ -364,7 +370,8 @@ impl NodeActor {
             return;
         }
         self.packs.begin(&jobs);
-        let (packs, node) = (Arc::clone(&self.packs), self.context.grant.node_id.clone());
+        let packs = Arc::clone(&self.packs);
+        let node = self.context.grant.node_id.clone();
         tokio::task::spawn_blocking(move || {
             for job in jobs {
                 if let Err(error) = packs.pack(&job, of_slurm.contains(&job)) {
@@ -382,7 +389,8 @@ impl NodeActor {
         self.roots.remove(self.node());
         self.journal = None;
         let directory = self.host.node_directory(&self.context.grant.node_id);
-        let (kept, context) = (self.host.kept_logs.clone(), Arc::clone(&self.context));
+        let kept = self.host.kept_logs.clone();
+        let context = Arc::clone(&self.context);
         let removals = self.removals.clone();
         let work = async move {
             // Two removals of one tree would take the files from under each other.

@@ -80,8 +80,10 @@ impl NodeJournal {
             // On a full disk the node keeps using the old file: without a journal, the node's ended tasks would run again.
             tracing::warn!(path = %path.display(), %error, "could not rewrite the journal of the node; it keeps the old file");
             let compacted_bytes = journal.length();
-            let (directory, grant) = (directory.to_owned(), grant.clone());
-            let (this_boot, boot) = (boot, written);
+            let directory = directory.to_owned();
+            let grant = grant.clone();
+            let this_boot = boot;
+            let boot = written;
             NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, waiting: Vec::new() }
         });
         Ok(Some((node_journal, SavedNode { grant, notes, same_boot })))
@@ -153,7 +155,8 @@ fn write(
     journal.append(&records)?;
     std::fs::rename(&temporary, directory.join(FILE))?;
     let compacted_bytes = journal.length();
-    let (directory, grant) = (directory.to_owned(), grant.clone());
+    let directory = directory.to_owned();
+    let grant = grant.clone();
     Ok(NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, waiting: Vec::new() })
 }
 

@@ -159,7 +159,8 @@ mod tests {
     #[test]
     fn who_is_somebody_else_here_is_refused() {
         let person = ann(1_001, &[]);
-        let (own, other) = (known("ann", 1_001), known("bob", 1_001));
+        let own = known("ann", 1_001);
+        let other = known("bob", 1_001);
         assert_eq!(meant(&person, Some(&own), Some(&own), &[]), Ok(person.clone()));
         let refused = meant(&person, Some(&other), None, &[]).unwrap_err();
         assert!(refused.contains("who is `bob`"), "{refused}");

@@ -201,7 +201,8 @@ async fn ask(network: &Network, coordinators: &Coordinators, request: &Request) 
 /// Returns the user who connected to the socket, with their groups at that time.
 async fn person(stream: &UnixStream) -> io::Result<Person> {
     let credentials = rustix::net::sockopt::socket_peercred(stream.as_fd())?;
-    let (user, group) = (credentials.uid.as_raw(), credentials.gid.as_raw());
+    let user = credentials.uid.as_raw();
+    let group = credentials.gid.as_raw();
     Ok(Person { user, group, groups: groups(stream)?, name: name(user).await })
 }
 

@@ -44,7 +44,8 @@ pub struct Owner {
 impl Owner {
     /// Returns the ownership for a process's directory. Members of the group `readers` may read the directory too.
     pub fn of_process(credentials: Credentials, readers: Option<u32>) -> Owner {
-        let (user, group) = (credentials.user, readers.unwrap_or(credentials.group));
+        let user = credentials.user;
+        let group = readers.unwrap_or(credentials.group);
         Owner { user, group, mode: if readers.is_some() { OPEN } else { CLOSED }, below: BELOW }
     }
 
@@ -127,7 +128,8 @@ pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
 
 /// The user whose permissions apply to reads in a task's directory; `None` for the worker's user or root.
 pub fn owner(directory: &Stat) -> Option<Credentials> {
-    let (user, group) = (directory.st_uid, directory.st_gid);
+    let user = directory.st_uid;
+    let group = directory.st_gid;
     let is_other = rustix::process::geteuid().is_root() && user != Uid::ROOT.as_raw();
     is_other.then_some(Credentials { user, group, also: group })
 }

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_core_is_free_again_when_its_step_is_killed() {
-        let (folder, nodes) = (tempfile::tempdir().unwrap(), [JobNode { cores: 2, ..JobNode::default() }]);
+        let folder = tempfile::tempdir().unwrap();
+        let nodes = [JobNode { cores: 2, ..JobNode::default() }];
         let shape = StepDemand::default().shape(&nodes).unwrap();
         let take = |overlaps| {
             LedgerEntry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO)).unwrap()

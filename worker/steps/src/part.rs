@@ -263,7 +263,8 @@ impl<'a> Starter<'a> {
         // Scripts use the descriptors up to 9 for their own files.
         const FIRST_FREE: RawFd = 10;
         let (ours, theirs) = UnixStream::pair()?;
-        let (ours, theirs) = (Arc::new(ours), rustix::io::fcntl_dupfd_cloexec(theirs, FIRST_FREE)?);
+        let ours = Arc::new(ours);
+        let theirs = rustix::io::fcntl_dupfd_cloexec(theirs, FIRST_FREE)?;
         command.env("PMI_FD", theirs.as_raw_fd().to_string());
         command.env("PMI_RANK", rank.to_string()).env("PMI_SIZE", world.parts.len().to_string());
 

@@ -180,9 +180,12 @@ impl StepPlan<'_> {
 
     /// The variables that the tasks of a part have in common.
     fn variables(&self, part: u32, ranks: &[u32]) -> Vec<(&'static str, String)> {
-        let (request, job, claim) = (self.request, self.job, &self.claims[part as usize]);
-        let (tasks, nodes, counts) =
-            (self.parts.len().to_string(), self.claims.len().to_string(), per_node(&counts(self.parts)));
+        let request = self.request;
+        let job = self.job;
+        let claim = &self.claims[part as usize];
+        let tasks = self.parts.len().to_string();
+        let nodes = self.claims.len().to_string();
+        let counts = per_node(&counts(self.parts));
         let (cores, gpus) = self.size(claim);
         let mut all = vec![
             ("SLURMD_NODENAME", self.host(part).to_owned()),

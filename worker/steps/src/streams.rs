@@ -78,7 +78,9 @@ pub fn copy(
     framing: &Framing,
     have_ended: &AtomicBool,
 ) -> io::Result<()> {
-    let (mut block, mut held, mut late_reads) = (vec![0; BLOCK_BYTES], Vec::new(), 0);
+    let mut block = vec![0; BLOCK_BYTES];
+    let mut held = Vec::new();
+    let mut late_reads = 0;
     loop {
         late_reads += u32::from(have_ended.load(Ordering::SeqCst));
         let is_ready =

@@ -167,8 +167,10 @@ impl Leader {
         let hello: Hello = stream.receive().await.unwrap().unwrap();
         let inventory = hello.attempts.iter().map(|(_, attempt)| *attempt);
         let keep = inventory.filter(|a| self.keep.as_ref().is_none_or(|keep| keep.contains(a))).collect();
-        let (grants, lease_ms) = (self.grants.clone(), self.lease_ms);
-        let (storage_endpoints, members) = (vec![], self.members.clone());
+        let grants = self.grants.clone();
+        let lease_ms = self.lease_ms;
+        let storage_endpoints = vec![];
+        let members = self.members.clone();
         let welcome = Welcome {
             protocol: PROTOCOL,
             host: HostKey(1),

@@ -417,7 +417,8 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     let daemon = "(setsid sleep 1000 & echo $!); exec sleep 1000";
     start(&bench, "neighbour", daemon, None);
     start(&bench, "ended", daemon, None);
-    let (neighbour, ended) = (bench.lines("neighbour.out", 1).await, bench.lines("ended.out", 1).await);
+    let neighbour = bench.lines("neighbour.out", 1).await;
+    let ended = bench.lines("ended.out", 1).await;
     bench.send(Request::End { key: "ended".into(), grace_ms: 100 });
     assert_eq!(bench.exit("ended").await.cause, Cause::Asked);
     assert!(!is_alive(&ended[0]) && is_alive(&neighbour[0]));

@@ -24,7 +24,8 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
         }
     }
     for number in 0..50 {
-        let (key, none) = (format!("runs{number}"), "0000000000000000");
+        let key = format!("runs{number}");
+        let none = "0000000000000000";
         assert_eq!(bench.exit(&key).await.exit_code, 128 + 13, "what we ignore it need not");
         let expected = format!("1000001\n1000002 1000003\nSigBlk:\t{none}\n4\n");
         assert_eq!(bench.read(&format!("{key}.out")), expected);

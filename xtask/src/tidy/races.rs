@@ -33,7 +33,8 @@ fn lines(files: &[File]) -> impl Iterator<Item = Line<'_>> {
         ["tests/clients/test_", "tests/cluster/test_"].iter().any(|start| file.path.starts_with(start))
     };
     files.iter().filter(is_test).flat_map(|file| {
-        let (mut owner, mut is_in_text) = ("", false);
+        let mut owner = "";
+        let mut is_in_text = false;
         let all = file.text.lines().zip(1..).map(move |(text, number)| {
             if !is_in_text {
                 owner = defined(text).unwrap_or(owner);

@@ -18,7 +18,8 @@ pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
 
 /// Lists the latest run of each of a job's tasks, ordered by task number.
 pub async fn rows(client: &Client, job: &str) -> anyhow::Result<Vec<TaskRow>> {
-    let (mut rows, mut query) = (Vec::new(), Some(String::new()));
+    let mut rows = Vec::new();
+    let mut query = Some(String::new());
     while let Some(position) = query {
         let answer = client.get(&format!("/lote/jobs/{}/table{position}", part(job))).await?;
         let page: TaskPage = serde_json::from_value(answer).context("reading the job's tasks")?;

@@ -48,7 +48,8 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
     if cat.all || cat.tag {
         return all::print(&client, cat).await;
     }
-    let (job, task) = (&cat.job, cat.task.as_deref().unwrap_or("1"));
+    let job = &cat.job;
+    let task = cat.task.as_deref().unwrap_or("1");
     let run = runs::of_task(&client, job, task).await?;
     let printed = Source { cat, run: &run, task }.print(&client, &mut std::io::stdout()).await;
     if cat.task.is_none()

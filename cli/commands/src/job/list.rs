@@ -194,7 +194,8 @@ async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
 }
 
 fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
-    let (info, counts) = (&job["executionInfo"], TaskCounts::deserialize(counts).ok());
+    let info = &job["executionInfo"];
+    let counts = TaskCounts::deserialize(counts).ok();
     let TaskCounts { active, running, failed, .. } = counts.unwrap_or_default();
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let facts = JobStatusInputs {
@@ -229,7 +230,8 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
         else {
             continue;
         };
-        let (place, in_ms) = (queue.map(|queue| queue.place), queue.and_then(|queue| queue.in_ms));
+        let place = queue.map(|queue| queue.place);
+        let in_ms = queue.and_then(|queue| queue.in_ms);
         for (name, value) in [("owner", json!(owner)), ("place", json!(place)), ("startsInMs", json!(in_ms))]
         {
             if !value.is_null() {

@@ -182,7 +182,8 @@ async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String])
         }
     });
     let mut answers = calls.buffered(CALLS_AT_ONCE);
-    let (mut done, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    let mut done = Vec::new();
+    let mut code = ExitCode::SUCCESS;
     while let Some((job, answer)) = answers.next().await {
         match answer {
             Ok(outcome) => {
@@ -231,7 +232,8 @@ async fn tasks(client: &Client, output: Output, job: &str, tasks: &[String]) -> 
         (task, client.post(&path, &json!({})).await)
     });
     let mut answers = calls.buffered(CALLS_AT_ONCE);
-    let (mut ended, mut code) = (Vec::new(), ExitCode::SUCCESS);
+    let mut ended = Vec::new();
+    let mut code = ExitCode::SUCCESS;
     while let Some((task, answer)) = answers.next().await {
         match answer.as_ref().err().map(code_of) {
             None => ended.push(task),

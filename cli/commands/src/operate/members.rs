@@ -273,7 +273,8 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 }
                 if removal.draining.is_some() {
                     wait_until_gone(&client, &peer, &host, removal.nodes, common.output).await?;
-                    let (removed, revoked_token) = (Some(peer.clone()), removal.revoked_token);
+                    let removed = Some(peer.clone());
+                    let revoked_token = removal.revoked_token;
                     answer = json!(Removal { removed, revoked_token, ..Removal::default() });
                 }
                 match common.output {

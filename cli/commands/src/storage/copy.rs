@@ -119,8 +119,10 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
         |facts: &Listed, name: &str| there.get(name).is_some_and(|(_, known)| *known == Some(*facts));
     let missing: Vec<_> = summed.into_iter().filter(|(facts, name, _)| !is_same(facts, name)).collect();
     let bytes = missing.iter().map(|(facts, ..)| facts.length).sum();
-    let (done, bar) = (Done { files: missing.len(), bytes, same: all - missing.len() }, bar(bytes)?);
-    let (container, bar_) = (&to.container, &bar);
+    let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+    let bar = bar(bytes)?;
+    let container = &to.container;
+    let bar_ = &bar;
     let sent = stream::iter(missing).map(|(facts, name, path)| async move {
         match facts.length > WHOLE_MAX {
             true => client.send_blocks(container, &name, &path, &facts, bar_).await,
@@ -153,11 +155,12 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
         let slash = if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
         files.push((format!("{}{slash}{name}", from.name), target, length, facts));
     }
-    let (all, same) = (files.len(), |path: &Path, facts: Option<Listed>| {
+    let all = files.len();
+    let same = |path: &Path, facts: Option<Listed>| {
         let has_length =
             fs::metadata(path).is_ok_and(|found| Some(found.len()) == facts.map(|facts| facts.length));
         Ok::<_, anyhow::Error>(has_length && Some(sum(path)?) == facts)
-    });
+    };
     let missing = tokio::task::spawn_blocking(move || {
         let wanted = files.into_iter().map(|file| Ok((same(&file.1, file.3)?, file)));
         let wanted = wanted.filter_map(|found: anyhow::Result<_>| {
@@ -167,8 +170,10 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
     })
     .await??;
     let bytes = missing.iter().map(|(_, _, length, _)| length).sum();
-    let (done, bar) = (Done { files: missing.len(), bytes, same: all - missing.len() }, bar(bytes)?);
-    let (container, bar_) = (&from.container, &bar);
+    let done = Done { files: missing.len(), bytes, same: all - missing.len() };
+    let bar = bar(bytes)?;
+    let container = &from.container;
+    let bar_ = &bar;
     let brought = stream::iter(missing).map(|(name, target, _, facts)| async move {
         bring(client, (container, &name), &target, facts, bar_)
             .await
@@ -209,7 +214,8 @@ async fn bring(
     client.get_blob_after(container, name, have, &mut file, bar).await?;
     std::io::Write::flush(&mut file)?;
     drop(file);
-    let (whole, part_) = (facts, part.clone());
+    let whole = facts;
+    let part_ = part.clone();
     let sum = tokio::task::spawn_blocking(move || sum(&part_)).await??;
     if whole.is_some_and(|whole| whole != sum) {
         fs::remove_file(&part)?;

@@ -55,7 +55,8 @@ pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
             "`{text}` could be here or on the cluster: write ./{text} for the one here, {MARK}{text} for the other"
         )
     };
-    let (here, there) = ([from, to].map(is_surely_here), [from, to].map(|text| text.starts_with(MARK)));
+    let here = [from, to].map(is_surely_here);
+    let there = [from, to].map(|text| text.starts_with(MARK));
     Ok(match (here, there) {
         ([true, true], _) => bail!("both {from} and {to} are on this machine; `cp` copies there"),
         ([true, false], _) => Copy::Up(from.into(), remote(to)?),

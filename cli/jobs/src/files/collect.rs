@@ -70,7 +70,8 @@ pub async fn all(
     let made = || found["creationTime"].as_str().and_then(Timestamp::parse);
     let since = since.or_else(made).context("the answer does not say when the job was made")?;
     let of_run = |(job, sent)| (job, Collect { client, job, patterns, sent, since });
-    let (runs, latest): (&BTreeMap<&str, Collect>, _) = (&sent.into_iter().map(of_run).collect(), &latest);
+    let runs: &BTreeMap<&str, Collect> = &sent.into_iter().map(of_run).collect();
+    let latest = &latest;
     let tasks = latest.tasks(client, "?$select=id", usize::MAX).await?;
     let tasks: Vec<&str> = tasks.iter().filter_map(|task| task["id"].as_str()).collect();
     let is_one = tasks.len() == 1;

@@ -157,7 +157,8 @@ impl Changes {
         there: BTreeMap<String, SentFile>,
         origin: Option<Origin>,
     ) -> anyhow::Result<Changes> {
-        let (mut here, mut gone) = (BTreeMap::new(), Vec::new());
+        let mut here = BTreeMap::new();
+        let mut gone = Vec::new();
         // Names that end in a slash are empty folders.
         let files = there.iter().filter(|(name, _)| !name.ends_with('/') && *name != SUMS_FILE);
         for (name, facts) in files.filter(|_| origin.is_some()) {

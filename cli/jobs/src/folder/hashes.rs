@@ -71,7 +71,8 @@ fn open(path: &Path) -> Option<File> {
 
 impl Hashes {
     pub fn of(folder: &Path) -> Hashes {
-        let (file, mut bytes) = (path_for(folder).and_then(|path| open(&path)), Vec::new());
+        let file = path_for(folder).and_then(|path| open(&path));
+        let mut bytes = Vec::new();
         file.iter().for_each(|file| _ = file.take(BYTES_MAX).read_to_end(&mut bytes));
         let sound = bytes.split_first_chunk::<32>().filter(|(sum, rest)| blake3::hash(rest) == **sum);
         let known = sound.and_then(|(_, rest)| codec::decode(VERSION, rest, BYTES_MAX).ok());

@@ -55,7 +55,8 @@ pub struct Scan {
 
 /// Refuses a folder that must never be sent with a job.
 pub fn check(folder: &Path) -> anyhow::Result<()> {
-    let (real, name) = (folder.canonicalize().with_context(|| shown(folder))?, shown(folder));
+    let real = folder.canonicalize().with_context(|| shown(folder))?;
+    let name = shown(folder);
     ensure!(real.is_dir(), "{name} is no folder; name the folder that has it");
     let holds_home =
         home().and_then(|home| home.canonicalize().ok()).is_some_and(|home| home.starts_with(&real));
@@ -199,7 +200,8 @@ impl Scan {
 
     /// Refuses a folder that is too large to send by default.
     pub fn check_size(&self) -> anyhow::Result<()> {
-        let (count, bytes) = (self.files.len(), self.files.values().map(Metadata::len).sum::<u64>());
+        let count = self.files.len();
+        let bytes = self.files.values().map(Metadata::len).sum::<u64>();
         if count <= USUAL_FILES_MAX && bytes <= USUAL_BYTES_MAX {
             return Ok(());
         }

@@ -154,7 +154,9 @@ impl Listed {
                 outward_links,
             ),
         ];
-        let (mut trees, mut bytes, mut new) = (Vec::new(), 0, 0);
+        let mut trees = Vec::new();
+        let mut bytes = 0;
+        let mut new = 0;
         for scan in scans {
             let path = scan.root.display().to_string();
             let sent = upload::send(client, container, scan, None)

@@ -94,8 +94,8 @@ impl Block<'_> {
 
 /// Reads a range of a file, and fails if the file has changed since it was hashed. Appended data, as in a log, is allowed.
 fn read_piece(scan: &Scan, (entry, range): &Piece) -> io::Result<Vec<u8>> {
-    let (path, mut bytes) =
-        (scan.root.join(as_path(&entry.path)), vec![0; (range.end - range.start) as usize]);
+    let path = scan.root.join(as_path(&entry.path));
+    let mut bytes = vec![0; (range.end - range.start) as usize];
     let is_same = File::open(&path).and_then(|file| {
         file.read_exact_at(&mut bytes, range.start)?;
         if bytes.len() as u64 == entry.length() {
@@ -199,7 +199,8 @@ pub async fn send(
     mut scan: Scan,
     mode: Option<u32>,
 ) -> anyhow::Result<Sent> {
-    let (mut hashes, mut tries) = (Hashes::of(&scan.root), 1);
+    let mut hashes = Hashes::of(&scan.root);
+    let mut tries = 1;
     let may_pass = |error: &anyhow::Error| {
         let has_changed =
             error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::Interrupted);

@@ -60,7 +60,8 @@ async fn named(
 
 /// The ids of all tasks of a group.
 pub async fn tasks(client: &Client, job: &str, group: u32) -> anyhow::Result<Vec<String>> {
-    let (mut all, mut after) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut after = 0;
     loop {
         let path = format!("/lote/jobs/{}/failures/{group}?after={after}", part(job));
         let page: FailedTasks = serde_json::from_value(client.get(&path).await?)?;

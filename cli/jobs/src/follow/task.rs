@@ -56,7 +56,8 @@ async fn until(
     is_reached: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Value> {
     let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let (mut news, mut waiting) = (TaskEvents::of(client, job), Waiting::default());
+    let mut news = TaskEvents::of(client, job);
+    let mut waiting = Waiting::default();
     loop {
         let found = client.get_patiently(&path).await?;
         if found["state"].as_str().is_some_and(&is_reached) {
@@ -70,7 +71,8 @@ async fn until(
 /// Copies a task's stdout and stderr to ours until the task is completed. Returns the task.
 pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Value> {
     let file = |name: &str| format!("/jobs/{}/tasks/{}/files/{name}", part(job), part(task));
-    let (mut stdout, mut stderr) = (std::io::stdout(), std::io::stderr());
+    let mut stdout = std::io::stdout();
+    let mut stderr = std::io::stderr();
     let mut streams = [
         FollowedFile::new(file("stdout.txt"), &mut stdout),
         FollowedFile::new(file("stderr.txt"), &mut stderr),
@@ -118,7 +120,9 @@ pub async fn follow(
     streams: &mut [FollowedFile<'_>],
 ) -> anyhow::Result<(Value, Option<anyhow::Error>)> {
     let path = format!("/jobs/{}/tasks/{}", part(job), part(task));
-    let (mut run, mut last_reads, mut news) = (Value::Null, 0, TaskEvents::of(client, job));
+    let mut run = Value::Null;
+    let mut last_reads = 0;
+    let mut news = TaskEvents::of(client, job);
     let mut waiting = Waiting::default();
     let mut ended: Option<Instant> = None;
     loop {
@@ -224,7 +228,8 @@ impl<'a> TaskEvents<'a> {
 
     /// Waits until a task starts or ends, for at most `most`.
     async fn wait(&mut self, most: Duration) {
-        let (client, after) = (self.client, &self.after);
+        let client = self.client;
+        let after = &self.after;
         let asked = self.asked.get_or_insert_with(|| {
             let after = after.as_ref().map_or_else(String::new, |after| format!("&after={after}"));
             let path = format!("/lote/events?wait={NEWS_WAIT_S}&job={}{after}", self.job);

@@ -80,7 +80,8 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
     println!("http://{address} is port {there} of the machine of task {task}; Ctrl-C ends it");
     loop {
         let (connection, _) = listener.accept().await?;
-        let (client, path) = (client.clone(), path.clone());
+        let client = client.clone();
+        let path = path.clone();
         tokio::spawn(async move {
             let _ = connection.set_nodelay(true);
             let (read, write) = connection.into_split();

@@ -31,10 +31,12 @@ impl ResumedJob {
             Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
             answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
         };
-        let (rows, all) = (runs::rows(client, job).await?, task_set.tasks.count());
+        let rows = runs::rows(client, job).await?;
+        let all = task_set.tasks.count();
         let mut earlier = Earlier::of(&rows);
         let ids = earlier.narrow(task_set).with_context(|| format!("resuming the job `{job}`"))?;
-        let (done, left) = (earlier.done, task_set.tasks.count());
+        let done = earlier.done;
+        let left = task_set.tasks.count();
         eprintln!(
             "lote: resuming {job}: {done} done, {} waiting or running, {left} to run",
             all - done - left

@@ -39,7 +39,8 @@ pub async fn all(
     submission: Submission,
     others: &[after::After],
 ) -> anyhow::Result<Receipt> {
-    let (id, count) = (submission.id.clone(), submission.tasks.count());
+    let id = submission.id.clone();
+    let count = submission.tasks.count();
     let is_of_slurm = submission.process.slurm.is_some();
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
     let bar = if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };

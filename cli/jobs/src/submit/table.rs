@@ -127,7 +127,8 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
     let sample = &rows[..rows.len().min(SAMPLE)];
     let titles = count_titles(sample);
     let has_names = starts_with_names(&sample[titles..]);
-    let (first, names) = (rows[0].shown(), rows[titles].shown());
+    let first = rows[0].shown();
+    let names = rows[titles].shown();
     let (skipped, note) = match header {
         Header::Absent if titles > 0 => {
             let lines = titles + usize::from(has_names);

@@ -147,7 +147,9 @@ mod tests {
             std::fs::write(&path, "x").unwrap();
             path.to_str().unwrap().to_owned()
         };
-        let (script, data, result) = (at("train.py"), at("data.csv"), at("out.txt"));
+        let script = at("train.py");
+        let data = at("data.csv");
+        let result = at("out.txt");
         let found = |words: &[&str], all| {
             let command: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
             named_files(&command, std::slice::from_ref(&result), all)

@@ -171,8 +171,9 @@ mod tests {
         limit_s: Option<u64>,
         (cores, memory_mib, gpus): (u32, u64, u32),
     ) -> LoggedJob {
-        let (submit_ms, run_ms, limit_ms) =
-            (submit_s * 1_000, run_s * 1_000, limit_s.map(|seconds| seconds * 1_000));
+        let submit_ms = submit_s * 1_000;
+        let run_ms = run_s * 1_000;
+        let limit_ms = limit_s.map(|seconds| seconds * 1_000);
         LoggedJob {
             user: user.to_owned(),
             submit_ms,

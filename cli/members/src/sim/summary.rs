@@ -61,8 +61,8 @@ impl Figures {
     }
 
     pub fn row(&self) -> Vec<String> {
-        let (hours, slowdown) =
-            (format!("{:.0}", self.core_hours), format!("{:.1}", self.mean_bounded_slowdown));
+        let hours = format!("{:.0}", self.core_hours);
+        let slowdown = format!("{:.1}", self.mean_bounded_slowdown);
         vec![
             plain(&self.name),
             self.jobs.to_string(),

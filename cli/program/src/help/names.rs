@@ -57,7 +57,9 @@ pub struct Arguments {
 /// Returns the argument id of the last word, and the earlier values by their ids. Returns `None` if the last word is not an argument.
 fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, String>)> {
     let (_, before) = words.split_last()?;
-    let (mut command, mut known, mut place) = (root, BTreeMap::new(), 0);
+    let mut command = root;
+    let mut known = BTreeMap::new();
+    let mut place = 0;
     let mut option: Option<&Arg> = None;
     for word in before {
         if let Some(named) = option.take() {

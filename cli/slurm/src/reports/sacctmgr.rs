@@ -87,11 +87,14 @@ async fn report(call: Call) -> anyhow::Result<String> {
         .find(|(name, _)| is(entity, name))
         .with_context(|| format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands))?;
     let mut with_all = entity == "associations" || call.has("associations");
-    let (mut format, mut users, mut accounts, mut qos) = (None, Vec::new(), Vec::new(), Vec::new());
+    let mut format = None;
+    let mut users = Vec::new();
+    let mut accounts = Vec::new();
+    let mut qos = Vec::new();
     for word in conditions {
         let (name, value) = word.split_once('=').unwrap_or((entity, word));
-        let (name, values) =
-            (if is(name, "names") { entity } else { name }, value.split(',').map(str::to_owned));
+        let name = if is(name, "names") { entity } else { name };
+        let values = value.split(',').map(str::to_owned);
         match word.to_lowercase().as_str() {
             "where" | "tree" => {}
             "withassoc" => with_all = true,

@@ -34,7 +34,8 @@ async fn report(call: Call) -> anyhow::Result<String> {
 }
 
 fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
-    let (task, nodes) = (&row.task, row.nodes());
+    let task = &row.task;
+    let nodes = row.nodes();
     let code = if row.state.is_open() { String::new() } else { format!(" (exit code {})", row.exit().code) };
     let mut lines = vec![
         format!("Job ID: {}", row.id()),
@@ -52,8 +53,8 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
         return lines;
     };
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
-    let (cpu_ms, core_ms) =
-        (steps::cpu_ms(row, steps).0, ended.saturating_sub(started) * u64::from(row.cpus()));
+    let cpu_ms = steps::cpu_ms(row, steps).0;
+    let core_ms = ended.saturating_sub(started) * u64::from(row.cpus());
     lines.extend([
         format!("CPU Utilized: {}", times::long(cpu_ms / 1_000)),
         format!(

@@ -61,9 +61,11 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let format = call.get("format").unwrap_or(if call.has("long") { LONG } else { USUAL });
     let pieces = columns::of_format(format, field)
         .map_err(|letter| anyhow!("Invalid job format specification: {letter}"))?;
-    let (mut selection, client) = (Selection::of_call(&call, [])?, call::client()?);
+    let mut selection = Selection::of_call(&call, [])?;
+    let client = call::client()?;
     (selection.filter.open, selection.states) = (true, Some(vec![State::Pending]));
-    let (queue, shares) = (selection.queue(&client, TaskDetail::Open).await?, Shares::ask(&client).await?);
+    let queue = selection.queue(&client, TaskDetail::Open).await?;
+    let shares = Shares::ask(&client).await?;
     let mut rows = selection.rows(queue, false);
     rows.dedup_by_key(|row| row.job.number);
     let cell = |row: &Row, (name, _): &(&str, &str)| match *name {

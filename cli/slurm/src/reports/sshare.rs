@@ -42,7 +42,8 @@ pub fn main(words: &[String]) -> ExitCode {
 }
 
 async fn report(call: Call) -> anyhow::Result<String> {
-    let (mut table, client) = (Table::new(&call, COLUMNS, "ALL")?, call::client()?);
+    let mut table = Table::new(&call, COLUMNS, "ALL")?;
+    let client = call::client()?;
     let shares = Shares::ask(&client).await?;
     let everyone: BTreeSet<_> =
         shares.people.iter().map(|share| share.person.clone()).chain([client.person()]).collect();

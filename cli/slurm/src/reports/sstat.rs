@@ -63,7 +63,8 @@ async fn report(call: Call) -> anyhow::Result<String> {
     if call.has("helpformat") {
         return Ok(table::names(COLUMNS));
     }
-    let (mut table, units) = (Table::new(&call, COLUMNS, USUAL)?, Units::of(&call)?);
+    let mut table = Table::new(&call, COLUMNS, USUAL)?;
+    let units = Units::of(&call)?;
     let mut selection = Selection::of_call(&call, call.operands.iter().map(String::as_str))?;
     ensure!(!selection.ids.is_empty(), "name a job: sstat -j 12");
     for id in &selection.ids {
@@ -83,7 +84,9 @@ async fn report(call: Call) -> anyhow::Result<String> {
         let (job, task) = row.path_ids();
         let machines: Vec<MachineUse> =
             serde_json::from_value(client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?)?;
-        let (mut cpu_ms, mut memory_kib, mut largest) = (0, 0, (0, ""));
+        let mut cpu_ms = 0;
+        let mut memory_kib = 0;
+        let mut largest = (0, "");
         for machine in &machines {
             let used = machine.used.as_ref().with_context(|| machine.lines().concat())?;
             (cpu_ms, memory_kib) = (cpu_ms + used.cpu_ms, memory_kib + used.memory_mib * 1_024);

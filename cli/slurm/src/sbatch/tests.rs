@@ -61,7 +61,8 @@ fn a_job_on_several_hosts_has_its_cores_on_each() {
 fn output_goes_where_the_user_wants_it() {
     let settings = |line: &str| ordered(line, "", &[]).unwrap().1.batch.unwrap();
     let made = settings("-a 0-3%2 -D out --error /dev/null --signal=B:SIGUSR2@90 --open-mode=Append");
-    let (stdout, stderr) = (Some("slurm-%A_%a.out".to_owned()), Some("/dev/null".to_owned()));
+    let stdout = Some("slurm-%A_%a.out".to_owned());
+    let stderr = Some("/dev/null".to_owned());
     assert_eq!(made.output, Some(OutputTo { stdout, stderr, append: true }));
     assert_eq!(made.order.work_dir, "/home/anna/out");
     assert_eq!(made.warning.map(|warning| (warning.seconds, warning.shell_only)), Some((90, true)));

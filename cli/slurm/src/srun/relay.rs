@@ -38,7 +38,8 @@ pub fn into_job(call: &Call, id: &str) -> anyhow::Result<u8> {
     })??;
     let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let launch = PartSpec { is_from_outside: true, ..launch(call, variables)? };
-    let (signals, host) = (Signals::hold(), format!("job {id}"));
+    let signals = Signals::hold();
+    let host = format!("job {id}");
     lote_client::runtime::block_on_one(async {
         let socket = call::client()?.socket(&path).await?;
         let (ours, theirs) = UnixStream::pair()?;

@@ -241,7 +241,8 @@ mod tests {
 
     #[test]
     fn steps_spread_and_never_share_a_gpu() {
-        let (shape, mut taken) = (shape("-n1 -O --gpus=1").unwrap(), Vec::new());
+        let shape = shape("-n1 -O --gpus=1").unwrap();
+        let mut taken = Vec::new();
         while let Some(claims) = shape.place(&nodes(), &taken) {
             taken.extend(claims);
         }

@@ -51,7 +51,8 @@ pub fn command(typed: &mut Typed) -> String {
     words.push(typed.needed("id", "What is it called?"));
     if typed.get("of") == "nodes" {
         typed.needed("nodes", "How many?");
-        let (nodes, cores) = (typed.number("nodes", NODES, 0), typed.number("cores", CORES, 1));
+        let nodes = typed.number("nodes", NODES, 0);
+        let cores = typed.number("cores", CORES, 1);
         words.extend(["--nodes".to_owned(), nodes.to_string(), "--cores".to_owned(), cores.to_string()]);
     } else {
         words.push("--machines".to_owned());

@@ -60,7 +60,8 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
     let mut walk = Walk::of(console, job);
     let single = walk.left() <= SINGLE;
     let mut steps: BTreeMap<String, Step> = BTreeMap::new();
-    let (mut last, mut ties_drawn) = (None, 0);
+    let mut last = None;
+    let mut ties_drawn = 0;
     while let Some(part) = walk.next(console, seen).await {
         for (id, kind, ties) in part {
             let name = name(&id, single);
@@ -92,7 +93,8 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
     let numbers: BTreeMap<&str, usize> =
         steps.keys().enumerate().map(|(at, name)| (name.as_str(), at)).collect();
     // For each step: the number of its dependencies, and the steps that depend on it.
-    let (mut waits, mut next) = (vec![0_usize; steps.len()], vec![Vec::new(); steps.len()]);
+    let mut waits = vec![0_usize; steps.len()];
+    let mut next = vec![Vec::new(); steps.len()];
     for (at, step) in steps.values().enumerate() {
         for before in step.on.iter().filter_map(|on| numbers.get(on.as_str())).filter(|before| **before != at)
         {
@@ -123,7 +125,8 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
         let Some(first) = all.find(|at| !is_placed[*at]) else { break };
         ready.push_back(first);
     }
-    let (mut places, mut rows) = (BTreeMap::new(), vec![0; steps.len()]);
+    let mut places = BTreeMap::new();
+    let mut rows = vec![0; steps.len()];
     for (name, column) in steps.keys().zip(columns) {
         places.insert(name.as_str(), (column, rows[column]));
         rows[column] += 1;
@@ -152,7 +155,9 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
     let box_width = (width - 40).min(200);
     let lines = steps.iter().flat_map(|(name, step)| step.on.iter().map(move |on| (on, name)));
     let line = |((x1, y1), (x2, y2)): ((usize, usize), (usize, usize))| {
-        let (x1, y1, y2) = (x1 + box_width, y1 + 14, y2 + 14);
+        let x1 = x1 + box_width;
+        let y1 = y1 + 14;
+        let y2 = y2 + 14;
         // An edge that skips a column is routed below the boxes in its way.
         match x2 > x1 + width {
             true => format!("{x1},{y1} {},{} {},{} {x2},{y2}", x1 + 20, y1 + 20, x2 - 20, y1 + 20),

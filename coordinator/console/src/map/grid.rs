@@ -77,7 +77,8 @@ impl Counting {
     }
 
     fn goes_on_with(&self, id: &TaskId) -> bool {
-        let (first, id) = (self.first.as_str(), id.as_str());
+        let first = self.first.as_str();
+        let id = id.as_str();
         let digits = id.strip_prefix(&first[..self.before]).unwrap_or_default();
         let next = self.number.saturating_add(self.length);
         let width = self.width.max(next.checked_ilog10().map_or(1, |log| log as usize + 1));
@@ -118,7 +119,9 @@ impl Ids {
 }
 
 pub async fn write(console: &Console, job: JobKey) -> String {
-    let (mut looks, mut ids, mut walk) = (Looks::default(), Ids::default(), Walk::of(console, job));
+    let mut looks = Looks::default();
+    let mut ids = Ids::default();
+    let mut walk = Walk::of(console, job);
     while let Some(part) =
         walk.next(console, |cluster, task| (look(cluster, job, task), task.id.clone())).await
     {

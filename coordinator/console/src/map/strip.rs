@@ -88,7 +88,8 @@ pub struct Strips(Mutex<BTreeMap<JobKey, Strip>>);
 impl Strips {
     /// Whether the job needs a new strip. If so, the caller must draw it.
     fn is_due(&self, job: JobKey, counts: TaskCounts, has_ended: bool) -> bool {
-        let (mut strips, now) = (self.0.lock(), monotonic());
+        let mut strips = self.0.lock();
+        let now = monotonic();
         let known = strips.get(&job);
         let is_due = known.is_none_or(|known| {
             let is_same = (known.counts, known.has_ended) == (counts, has_ended);
@@ -178,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_strip_is_made_once_for_an_ended_job_and_seldom_for_others() {
-        let (strips, job) = (Strips::default(), JobKey(1));
+        let strips = Strips::default();
+        let job = JobKey(1);
         let counts = |succeeded| TaskCounts { succeeded, ..TaskCounts::default() };
         assert!(strips.is_due(job, counts(1), false));
         assert!(!strips.is_due(job, counts(2), false), "within ten seconds");

@@ -40,7 +40,8 @@ impl Run {
 
 /// Returns the most recent runs, and the total number of runs.
 async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
-    let (mut latest, mut all) = (Vec::new(), 0);
+    let mut latest = Vec::new();
+    let mut all = 0;
     let mut walk = Walk::of(console, job);
     while let Some(part) = walk.next(console, |cluster, task| Run::of(cluster.latest_of(job, task))).await {
         let before = latest.len();

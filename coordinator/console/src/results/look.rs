@@ -146,8 +146,11 @@ fn text(made: &Made, text: &str) -> Markup {
 fn table(text: &str) -> Vec<Vec<String>> {
     let head = text.lines().next().unwrap_or_default();
     let between = [',', ';', '\t'].into_iter().max_by_key(|one| head.matches(*one).count()).unwrap_or(',');
-    let (mut rows, mut row, mut cell) = (Vec::new(), Vec::new(), String::new());
-    let (mut is_quoted, mut letters) = (false, text.chars().peekable());
+    let mut rows = Vec::new();
+    let mut row = Vec::new();
+    let mut cell = String::new();
+    let mut is_quoted = false;
+    let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {
             '"' if is_quoted && letters.next_if_eq(&'"').is_some() => cell.push('"'),

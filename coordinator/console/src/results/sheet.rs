@@ -115,7 +115,8 @@ impl Begin {
 
 /// Returns a page of tasks in creation order, and the start of the next page.
 async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Option<Begin>) {
-    let (mut from, mut found) = (begin.task, Vec::new());
+    let mut from = begin.task;
+    let mut found = Vec::new();
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
         let all = cluster.task_count(job).saturating_sub(begin.before);
         for task in cluster.tasks_from(from) {
@@ -139,7 +140,8 @@ async fn tasks(ask: &PageRequest, job: JobKey, begin: Begin) -> (Vec<Seen>, Opti
 
 /// Returns a task's results; `None` if the task has not ended.
 async fn outcome(ask: &PageRequest, finder: &Finder<'_>, task: &Seen) -> Option<Arc<Outcome>> {
-    let (now, ran) = (monotonic(), task.ran?);
+    let now = monotonic();
+    let ran = task.ran?;
     let known = |known: &CachedResults| (now < known.until).then(|| Arc::clone(&known.outcome));
     if let Some(outcome) = ask.console.made.0.lock().get(&task.key).and_then(known) {
         return Some(outcome);
@@ -233,7 +235,8 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
         next = Some(Begin { task: tasks[end].key.0, before: begin.before + end });
         tasks.truncate(end);
     }
-    let (mut sheets, mut missing) = (Vec::new(), Vec::new());
+    let mut sheets = Vec::new();
+    let mut missing = Vec::new();
     for (task, outcome) in tasks.iter().zip(&outcomes) {
         let sheet = match outcome.as_deref() {
             Some(Err(why)) => {

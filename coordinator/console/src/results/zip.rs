@@ -62,11 +62,14 @@ fn inside(name: &str) -> String {
 
 async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
     let finder = &Finder::new(ask, job.id.as_str(), job.key);
-    let (mut plan, mut shared, mut ran_in_all) = (Plan::default(), Shared::new(), None::<Span>);
+    let mut plan = Plan::default();
+    let mut shared = Shared::new();
+    let mut ran_in_all = None::<Span>;
     let engine = &ask.console.api.engine;
     let (first, tasks) = engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
     plan.is_too_much = tasks > TASKS_MAX;
-    let (mut from, mut left) = (first.unwrap_or_default(), tasks);
+    let mut from = first.unwrap_or_default();
+    let mut left = tasks;
     while left > 0 && !plan.is_too_much {
         let mut some = Vec::new();
         let looking = engine.by_turns(|cluster, turn| {
@@ -157,7 +160,8 @@ pub async fn of_job(ask: PageRequest, job: web::Path<String>, agreed: web::Query
 /// Renders the page that lists the missing results before the download.
 fn told(job: &JobRecord, plan: &Plan) -> HttpResponse {
     let id = job.id.as_str();
-    let (files, missing) = (plan.files.len() as u64, plan.missing.len());
+    let files = plan.files.len() as u64;
+    let missing = plan.missing.len();
     let bytes: u64 = plan.files.values().map(|made| made.length).sum();
     let body = html! {
         h1 { "Files of " a href=(format!("{}?view=results", link(&["jobs", id]))) { (id) } }

@@ -200,11 +200,13 @@ impl Painter {
     }
 
     fn band(&self, row: &Row, band: usize) -> Markup {
-        let (has, used) = (row.has[band], row.bars().map(|bar| bar.amounts[band]).sum::<u64>());
+        let has = row.has[band];
+        let used = row.bars().map(|bar| bar.amounts[band]).sum::<u64>();
         let height = (has as f64 / 1_000.0).clamp(2.0, 4.0) * UNIT;
         // Scale by the larger of capacity and use: pools with Azure's VM sizes can overcommit a machine.
         let pixels = |bar: &Bar| bar.amounts[band] as f64 * height / has.max(used) as f64;
-        let (mut top, mut shapes) = (0.0, Vec::new());
+        let mut top = 0.0;
+        let mut shapes = Vec::new();
         for block in self.blocks(row, band) {
             shapes.push(self.block(&block, top, &pixels));
             top += block.bars.iter().map(pixels).sum::<f64>();
@@ -229,14 +231,17 @@ impl Painter {
     }
 
     fn block(&self, block: &Block, top: f64, pixels: &dyn Fn(&Bar) -> f64) -> Markup {
-        let (scale, longest, name) = (self.scale, block.bars[0], block.holder.name());
+        let scale = self.scale;
+        let longest = block.bars[0];
+        let name = block.holder.name();
         let steps: Vec<Step> = block
             .bars
             .iter()
             .map(|bar| Step { left: scale.x(bar.from), right: scale.x(bar.until), height: pixels(bar) })
             .collect();
         let height: f64 = steps.iter().map(|step| step.height).sum();
-        let (path, label_from) = (outline(&steps), scale.x(longest.from).max(NOW));
+        let path = outline(&steps);
+        let label_from = scale.x(longest.from).max(NOW);
         // Round up to whole minutes, so that most live updates need not resend the section.
         let left = duration(longest.until.since_ms(scale.now).div_ceil(MINUTE_MS).saturating_mul(MINUTE_MS));
         html! {
@@ -279,7 +284,8 @@ fn outline(steps: &[Step]) -> String {
     let down = steps.iter().map(|step| (step.right, step.height));
     let up = steps.iter().rev().map(|step| (step.left, -step.height));
     let edges: Vec<(f64, f64)> = down.chain(up).map(|(x, dy)| ((x * 10.0).round() / 10.0, dy)).collect();
-    let (mut path, mut y) = (format!("M{} 0", edges.last().map_or(0.0, |edge| edge.0)), 0.0);
+    let mut path = format!("M{} 0", edges.last().map_or(0.0, |edge| edge.0));
+    let mut y = 0.0;
     for run in edges.chunk_by(|one, next| one.0 == next.0 && (one.1 > 0.0) == (next.1 > 0.0)) {
         y += run.iter().map(|edge| edge.1).sum::<f64>();
         path += &format!("H{}V{y:.1}", run[0].0);

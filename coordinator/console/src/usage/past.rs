@@ -67,7 +67,8 @@ pub async fn days(
     now: Timestamp,
 ) -> Result<Chart, String> {
     const KEPT: u32 = 30;
-    let (engine, past) = (ask.console.api.engine.clone(), Arc::clone(&ask.console.past));
+    let engine = ask.console.api.engine.clone();
+    let past = Arc::clone(&ask.console.past);
     let today = Day::of(now);
     let open = Day::of(Timestamp(now.0.saturating_sub(SETTLED_MS)));
     let found = web::block(move || {

@@ -116,7 +116,8 @@ impl Window {
             Value::Interval(ago) => Ok(now.saturating_sub(*ago)),
             _ => Err(Lack::from("samples are asked for by timestamps or time intervals")),
         };
-        let (one, other) = (bound(from)?, to.map_or(Ok(now), bound)?);
+        let one = bound(from)?;
+        let other = to.map_or(Ok(now), bound)?;
         Ok(Window { low: one.min(other), high: one.max(other) })
     }
 

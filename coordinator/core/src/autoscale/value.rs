@@ -127,8 +127,11 @@ fn write_interval(ticks: i64) -> String {
         rest %= unit;
         count
     };
-    let (days, hours, minutes) = (take(86_400 * second), take(3_600 * second), take(60 * second));
-    let (seconds, fraction) = (take(second), take(1));
+    let days = take(86_400 * second);
+    let hours = take(3_600 * second);
+    let minutes = take(60 * second);
+    let seconds = take(second);
+    let fraction = take(1);
     if days > 0 {
         let _ = write!(text, "{days}D");
     }

@@ -185,7 +185,8 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");
-        let (node, task) = (w.nodes("p")[0], w.task("j", "t"));
+        let node = w.nodes("p")[0];
+        let task = w.task("j", "t");
         let attempt = w.run(node, task);
         (w, node, attempt)
     }
@@ -208,7 +209,8 @@ mod tests {
 
     /// Runs a handshake to its end. `newest` holds the answers to the two `CheckNewest` requests.
     fn finish(w: &mut World, mut handshake: Handshake, is_copied: bool, newest: [bool; 2]) -> Request {
-        let (mut response, mut newest) = (Response::Begin, newest.into_iter());
+        let mut response = Response::Begin;
+        let mut newest = newest.into_iter();
         loop {
             response = match handshake.next(w.now, &w.cluster, response) {
                 Request::Probe { .. } => Response::IsCopied(is_copied),

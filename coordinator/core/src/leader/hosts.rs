@@ -446,12 +446,17 @@ impl Hosts {
                     ));
                 }
                 Event::WallClock { node, attempt, wall_clock_ms } => {
-                    let (node, attempt, wall_clock_ms) = (*node, *attempt, *wall_clock_ms);
+                    let node = *node;
+                    let attempt = *attempt;
+                    let wall_clock_ms = *wall_clock_ms;
                     let message = LeaderMessage::WallClock { node, attempt, wall_clock_ms };
                     effects.extend(self.tell(cluster, node, message));
                 }
                 Event::Limits { node, attempt, retention_ms, last_try } => {
-                    let (node, attempt, retention_ms, last_try) = (*node, *attempt, *retention_ms, *last_try);
+                    let node = *node;
+                    let attempt = *attempt;
+                    let retention_ms = *retention_ms;
+                    let last_try = *last_try;
                     let message = LeaderMessage::Limits { node, attempt, retention_ms, last_try };
                     effects.extend(self.tell(cluster, node, message));
                 }

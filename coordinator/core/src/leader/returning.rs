@@ -81,7 +81,8 @@ impl Reconciliation {
         let mut plan = Reconciliation::default();
         for record in cluster.nodes_on_host(host) {
             let node = record.key;
-            let (mut resend, mut missing) = (Vec::new(), Vec::new());
+            let mut resend = Vec::new();
+            let mut missing = Vec::new();
             for held in cluster.attempts_on(node) {
                 let attempt = held.attempt;
                 if inventory.contains(&(node, attempt)) {
@@ -119,7 +120,8 @@ impl Reconciliation {
         for (node, missing) in &self.missing {
             let node = *node;
             let account = cluster.node(node).map_or(keys::CLUSTER, |node| node.account);
-            let (mut recalled, mut ended) = (Vec::new(), Vec::new());
+            let mut recalled = Vec::new();
+            let mut ended = Vec::new();
             for (attempt, end) in missing {
                 let outcome = match end {
                     MissingEnd::Recalled => {
@@ -179,7 +181,8 @@ fn limits_of(cluster: &Cluster, node: NodeKey, attempt: AttemptRef) -> Vec<Leade
     };
     let limits = task.constraints;
     let wall_clock_ms = limits.max_wall_clock.as_limit_ms();
-    let (retention_ms, last_try) = (limits.retention.as_limit_ms(), limits.is_last_try(task.retry_count));
+    let retention_ms = limits.retention.as_limit_ms();
+    let last_try = limits.is_last_try(task.retry_count);
     vec![
         LeaderMessage::WallClock { node, attempt, wall_clock_ms },
         LeaderMessage::Limits { node, attempt, retention_ms, last_try },

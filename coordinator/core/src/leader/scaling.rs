@@ -68,7 +68,8 @@ impl Evaluation {
     /// validated when it was set.
     pub fn run(&self) -> Option<Action> {
         let run = self.situation.run(&Formula::parse(&self.formula).ok()?);
-        let (targets, option) = (run.targets, run.option);
+        let targets = run.targets;
+        let option = run.option;
         let scaling = Box::new(ScalingRun::new(self.situation.now, &run));
         Some(Action::PoolScaled { pool: self.pool, revision: self.revision, run: scaling, targets, option })
     }

@@ -92,7 +92,8 @@ impl Locality {
             self.ranked.clear();
             self.ranked_at = Some(now);
         }
-        let (nodes, ranked) = (&self.nodes, &mut self.ranked);
+        let nodes = &self.nodes;
+        let ranked = &mut self.ranked;
         let with_inputs = self.known.iter().filter(|(_, inputs)| !inputs.is_empty());
         let near = with_inputs.map(|(task, inputs)| {
             let rank =

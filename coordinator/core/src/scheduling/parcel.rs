@@ -96,7 +96,8 @@ impl LaunchBatch {
             let Some((mut spec, what)) = spec(&one) else { continue };
             forget_preparation(&mut spec.environment);
             if one.restarts > 0 {
-                let (name, value) = (RESTARTS.to_owned(), one.restarts.to_string());
+                let name = RESTARTS.to_owned();
+                let value = one.restarts.to_string();
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
             }
@@ -227,7 +228,9 @@ fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32
 /// The assignment data shared by all attempts of a job on a node; `None` if the node's worker cannot read it.
 fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
     let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
-    let (spec, pool, owner) = (&cluster.job(job)?.spec, &cluster.pool(node.pool)?.spec, cluster.owner(job));
+    let spec = &cluster.job(job)?.spec;
+    let pool = &cluster.pool(node.pool)?.spec;
+    let owner = cluster.owner(job);
     let is_native = spec.faults.is_native();
     let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines)) {
         VisibleGpus::Nothing
@@ -316,7 +319,8 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");
-        let (task, node) = (w.task("j", "t"), w.nodes("p")[0]);
+        let task = w.task("j", "t");
+        let node = w.nodes("p")[0];
         for expected in [None, Some("1"), Some("2")] {
             let given = w.assign(node, &[task]);
             let spec = |_: &AttemptLaunch| Some((task_add("t").spec, Part::Whole));

@@ -240,7 +240,9 @@ impl<'a> Replay<'a> {
     }
 
     fn join(&mut self, name: &str, has: Resources) -> Result<Outcome, Refusal> {
-        let (peer, name, address) = (name.to_owned(), name.to_owned(), String::new());
+        let peer = name.to_owned();
+        let name = name.to_owned();
+        let address = String::new();
         let admission = Admission {
             peer: peer.clone(),
             role: MemberRole::Worker,
@@ -335,10 +337,8 @@ impl<'a> Replay<'a> {
         attempt: AttemptRef,
         outcome: Option<AttemptOutcome>,
     ) -> Result<Outcome, Refusal> {
-        let (started, end) = (
-            outcome.is_none().then_some(self.now),
-            outcome.map(|outcome| AttemptEnd { at: self.now, outcome }),
-        );
+        let started = outcome.is_none().then_some(self.now);
+        let end = outcome.map(|outcome| AttemptEnd { at: self.now, outcome });
         self.apply(Action::Report { node, attempts: vec![AttemptReport { attempt, started, end }] })
     }
 

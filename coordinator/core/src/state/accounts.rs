@@ -139,10 +139,8 @@ mod tests {
     fn an_account_has_one_key_or_two() {
         let mut w = World::new();
         let change = |change| Action::AccountKeys { change };
-        let (add, remove) = (
-            |key: &str| change(KeyChange::Add(key.into())),
-            |key: &str| change(KeyChange::Remove(key.into())),
-        );
+        let add = |key: &str| change(KeyChange::Add(key.into()));
+        let remove = |key: &str| change(KeyChange::Remove(key.into()));
         let known = |w: &World| {
             let (_, account) = w.cluster.account_by_name("lote").unwrap();
             account.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>()

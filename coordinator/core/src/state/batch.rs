@@ -32,7 +32,8 @@ impl Batch {
     /// Returns an empty batch for a memory-only state, which is never reloaded and needs no task events. The batch records which rows
     /// changed, but keeps values only for rows that the state does not hold in memory (cold rows).
     pub fn in_memory(count: usize) -> Batch {
-        let (events, touched) = (Vec::with_capacity(4 * count), Vec::with_capacity(4 * count));
+        let events = Vec::with_capacity(4 * count);
+        let touched = Vec::with_capacity(4 * count);
         Batch { is_in_memory: true, events, touched, ..Batch::default() }
     }
 

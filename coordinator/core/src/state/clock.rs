@@ -73,7 +73,8 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");
-        let (task, before) = (w.task("j", "t"), w.cluster.clock());
+        let task = w.task("j", "t");
+        let before = w.cluster.clock();
         w.pass_ms(500 * LEAP_MS);
         assert_eq!(w.assign(w.nodes("p")[0], &[task]).len(), 1, "the task is not too old");
         assert_eq!(w.cluster.age_clock(), before);

@@ -257,7 +257,8 @@ impl Cluster {
     /// command must not refer to another account's records: names are looked up inside the command's account, and keys come only from the
     /// coordinator's own code.
     pub fn apply(&mut self, stamp: Stamp, command: &Command, batch: &mut Batch) -> Reply {
-        let (before, has_leapt) = (self.meta.clock, self.advance_clock(stamp.now));
+        let before = self.meta.clock;
+        let has_leapt = self.advance_clock(stamp.now);
         let mut step = Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
         if has_leapt {
             self.note_leap(&mut step, before);
@@ -510,11 +511,15 @@ impl Cluster {
         change: impl FnOnce(&mut TaskRecord),
     ) {
         let Some(task) = self.tasks.get_mut(key) else { return };
-        let (before, started, place) = (TaskIndexEntry::of(task), task.started, task.place);
+        let before = TaskIndexEntry::of(task);
+        let started = task.started;
+        let place = task.place;
         change(task);
         task.note_retry(started);
-        let (after, run) = (TaskIndexEntry::of(task), TaskRunTimes::of(task, started));
-        let (account, job) = (task.account, task.job);
+        let after = TaskIndexEntry::of(task);
+        let run = TaskRunTimes::of(task, started);
+        let account = task.account;
+        let job = task.job;
         let is_ready_anew = task.place == TaskPlace::Ready && place != TaskPlace::Ready;
         let has_moved = (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
         let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());

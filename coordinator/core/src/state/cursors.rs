@@ -200,7 +200,8 @@ impl Cluster {
 
     fn job_slice(&mut self, step: &mut Step, key: JobKey, work: Work, position: &mut u64) -> bool {
         let Some(job) = self.jobs.get(&key) else { return true };
-        let (state, option) = (job.record.state, job.record.disable_tasks.unwrap_or(DisableTasks::Wait));
+        let state = job.record.state;
+        let option = job.record.disable_tasks.unwrap_or(DisableTasks::Wait);
         if matches!(state, JobState::Terminating | JobState::Deleting) && !self.end_preparations(step, key) {
             return false;
         }

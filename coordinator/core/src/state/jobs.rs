@@ -259,10 +259,12 @@ impl Cluster {
     pub(super) fn change_job(&mut self, step: &mut Step, key: JobKey, change: impl FnOnce(&mut JobRecord)) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let standing = |job: &Job| (deadlines(job), job.queued(), job.record.state);
-        let (before, end) = (standing(job), search::end_of(&job.record));
+        let before = standing(job);
+        let end = search::end_of(&job.record);
         change(&mut job.record);
         job.store(step, JobChange::Record);
-        let (after, record) = (standing(job), &job.record);
+        let after = standing(job);
+        let record = &job.record;
         if before.0 != after.0 {
             for deadline in before.0.into_iter().flatten() {
                 self.deadlines.remove(&deadline);
@@ -284,7 +286,8 @@ impl Cluster {
                 account.note_end(key, after.2);
             }
             // A schedule runs one job at a time, so recheck it: this job's end may let the next job start.
-            let (account, id) = (record.account, record.id.clone());
+            let account = record.account;
+            let id = record.id.clone();
             step.schedules.extend(self.schedule_of(account, &id));
             if matches!(after.2, JobState::Completed | JobState::Deleting) {
                 self.tell_of_end(step, key);

@@ -244,7 +244,9 @@ impl Cluster {
         let Some(TaskIndexEntry { held: Some((node, hold)), slots, .. }) = standing else { return };
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(work) = self.work_of(task, job, node, slots) else { return };
-        let (counts, turns, now) = (self.version() >= ClusterVersion::V10, self.turn_rules, self.meta.clock);
+        let counts = self.version() >= ClusterVersion::V10;
+        let turns = self.turn_rules;
+        let now = self.meta.clock;
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         let limits = job.limits();
         if hold == Hold::Running && counts {
@@ -272,7 +274,8 @@ impl Cluster {
 
     /// Charges the job's owner for a short run whose start and end were reported together.
     fn add_use(&mut self, job: JobKey, work: ComputeAmount, ms: u64) {
-        let (now, rules) = (self.meta.clock, self.turn_rules);
+        let now = self.meta.clock;
+        let rules = self.turn_rules;
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
         // Create the entry if it is missing: a coordinator restart drops users who have no stored usage and no task on a node.

@@ -208,8 +208,8 @@ impl Cluster {
         let leaving = nodes.iter().map(find).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
         let of = |kind| leaving.values().filter(|dedicated| **dedicated == kind).count() as u32;
         let targets = self.pools.get(&key).map(|pool| {
-            let (dedicated, low_priority) =
-                (pool.record.spec.target_dedicated, pool.record.spec.target_low_priority);
+            let dedicated = pool.record.spec.target_dedicated;
+            let low_priority = pool.record.spec.target_low_priority;
             (dedicated.saturating_sub(of(true)), low_priority.saturating_sub(of(false)))
         });
         let (dedicated, low_priority) = targets.unwrap_or_default();

@@ -443,8 +443,13 @@ impl Cluster {
         let Some(pool) = pool.and_then(|key| self.pools.get(key)) else {
             return WaitReason::NoPool { pool: job.record.spec.pool.clone() };
         };
-        let (mut largest, mut free, mut accepting) = (None, 0, 0_u32);
-        let (mut is_chosen, mut has_type, mut is_prepared, mut is_allowed) = (false, false, false, false);
+        let mut largest = None;
+        let mut free = 0;
+        let mut accepting = 0_u32;
+        let mut is_chosen = false;
+        let mut has_type = false;
+        let mut is_prepared = false;
+        let mut is_allowed = false;
         for node in pool.nodes.iter().filter_map(|key| self.nodes.get(key)).filter(|n| self.accepts(n)) {
             accepting += 1;
             largest = largest.max(Some(node.record.slots));
@@ -497,7 +502,8 @@ impl Cluster {
             let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
             nodes.filter(|node| self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred)
         };
-        let (of_machines, nodes) = (pool.record.spec.follows_machines, self.instances(task.key).unwrap_or(1));
+        let of_machines = pool.record.spec.follows_machines;
+        let nodes = self.instances(task.key).unwrap_or(1);
         // Check machine resources too: per-machine pools are not limited by slots, and nodes of other pools may share a machine.
         let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
         if let Some(share) = usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
@@ -618,7 +624,8 @@ impl<'a> ReadyPool<'a> {
     }
 
     fn readiness(&self, job: JobKey, node: NodeKey) -> Option<PreparationStatus> {
-        let (job, node) = (self.cluster.jobs.get(&job)?, self.cluster.nodes.get(node)?);
+        let job = self.cluster.jobs.get(&job)?;
+        let node = self.cluster.nodes.get(node)?;
         Some(self.cluster.readiness(job, node))
     }
 

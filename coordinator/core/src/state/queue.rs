@@ -120,7 +120,8 @@ impl Queue {
     }
 
     fn enter(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
-        let (place, demand) = (entry.place(job), entry.shape.demand.as_ref());
+        let place = entry.place(job);
+        let demand = entry.shape.demand.as_ref();
         self.by_age.insert((place.0, job));
         self.demands += usize::from(demand.is_some());
         let jobs = self.by_owner.entry(owner.clone()).or_default();
@@ -133,7 +134,8 @@ impl Queue {
     }
 
     fn leave(&mut self, owner: &Person, job: JobKey, entry: &QueueEntry) {
-        let (place, has_demand) = (entry.place(job), entry.shape.demand.is_some());
+        let place = entry.place(job);
+        let has_demand = entry.shape.demand.is_some();
         self.by_age.remove(&(place.0, job));
         self.demands = self.demands.saturating_sub(has_demand.into());
         let Some(jobs) = self.by_owner.get_mut(owner) else { return };

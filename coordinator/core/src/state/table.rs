@@ -71,7 +71,8 @@ impl<K, T> Default for Numbered<K, T> {
 
 /// Page, leaf and slot of a record.
 fn split<K: Counted>(key: &K) -> (u64, usize, usize) {
-    let (slots, key) = (SLOTS as u64, key.number());
+    let slots = SLOTS as u64;
+    let key = key.number();
     (key / slots / slots, (key / slots % slots) as usize, (key % slots) as usize)
 }
 

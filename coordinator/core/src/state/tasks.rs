@@ -80,7 +80,8 @@ impl Cluster {
     ) -> Result<Version, Refusal> {
         let task = &*self.with_slurm_numbers(job_key, task);
         let affinity = self.named_node(job_key, &task.spec.affinity_id);
-        let (now, constraints) = (step.now, self.new_constraints(job_key, task));
+        let now = step.now;
+        let constraints = self.new_constraints(job_key, task);
         let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         let account = job.record.account;
         self.meta.last_task = self.meta.last_task.next();
@@ -151,8 +152,13 @@ impl Cluster {
         if matches!(task.place, TaskPlace::Completed { .. }) {
             return Err(RefusalCode::TaskCompleted.into());
         }
-        let (key, job, attempt, before) = (task.key, task.job, task.attempt_ref(), task.constraints);
-        let (node, retry_count, started) = (task.held_by(), task.retry_count, task.started);
+        let key = task.key;
+        let job = task.job;
+        let attempt = task.attempt_ref();
+        let before = task.constraints;
+        let node = task.held_by();
+        let retry_count = task.retry_count;
+        let started = task.started;
         let default = self.jobs.get(&job).map_or(0, |job| job.record.spec.constraints.max_task_retry_count);
         let version = self.next_version(step);
         let now = TaskConstraints { max_wall_clock, retention, max_retry_count: retries.unwrap_or(default) };
@@ -175,7 +181,8 @@ impl Cluster {
                 step.event(Event::WallClock { node, attempt, wall_clock_ms });
             }
             if (now.retention, now.max_retry_count) != (before.retention, before.max_retry_count) {
-                let (retention_ms, last_try) = (retention.as_limit_ms(), now.is_last_try(retry_count));
+                let retention_ms = retention.as_limit_ms();
+                let last_try = now.is_last_try(retry_count);
                 step.event(Event::Limits { node, attempt, retention_ms, last_try });
             }
         }
@@ -216,7 +223,8 @@ impl Cluster {
             }
             _ => return Err(RefusalCode::TaskNotCompleted.into()),
         }
-        let (key, job) = (task.key, task.job);
+        let key = task.key;
+        let job = task.job;
         // The task restarts; keep the time that it has taken so far.
         let took_ms = Times::of(task).took_ms;
         self.note_past_time(step, key, took_ms);

@@ -245,7 +245,8 @@ impl World {
     /// Like [`World::pool`], with as many nodes as the spec's targets ask for.
     pub fn pool_with(&mut self, spec: PoolSpec) -> PoolKey {
         let id = spec.id.clone();
-        let (dedicated, low) = (spec.target_dedicated, spec.target_low_priority);
+        let dedicated = spec.target_dedicated;
+        let low = spec.target_low_priority;
         self.ok(Action::PoolAdd { spec: Box::new(spec) });
         let key = self.pool_key(id.as_str());
         for n in 0..dedicated + low {

@@ -109,7 +109,8 @@ impl SupportedVersions {
 
     /// Checks that a build with this range, named `software`, can work in a cluster at version `cluster`.
     pub fn check(&self, software: &str, cluster: ClusterVersion) -> Result<(), Unsupported> {
-        let (software, supported) = (software.to_owned(), *self);
+        let software = software.to_owned();
+        let supported = *self;
         if cluster > self.newest {
             Err(Unsupported::TooOld { cluster, software, supported })
         } else if cluster < self.oldest {
@@ -235,7 +236,8 @@ impl Action {
     pub fn since(&self) -> ClusterVersion {
         // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers from `V10.max(action.since())` that the
         // function never returns V8.
-        let (mut action, mut least) = (self, OLDEST);
+        let mut action = self;
+        let mut least = OLDEST;
         while let Action::By { action: signed, .. } = action {
             (action, least) = (signed, ClusterVersion::V10);
         }
@@ -500,7 +502,8 @@ impl Cluster {
 impl Cluster {
     /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine never proposes such an action.
     pub(super) fn check_since(&self, action: &Action) -> Result<(), Refusal> {
-        let (since, version) = (action.since(), self.version());
+        let since = action.since();
+        let version = self.version();
         if since <= version {
             return Ok(());
         }

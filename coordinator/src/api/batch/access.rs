@@ -23,7 +23,8 @@ pub struct AccessProperties {
 
 impl AccessProperties {
     pub fn of(job: &JobSpec) -> AccessProperties {
-        let (others, priority) = (&job.others, job.priority);
+        let others = &job.others;
+        let priority = job.priority;
         // Fast path for long lists: most jobs have neither an owner nor a share flag.
         if others.as_str().is_empty() {
             return AccessProperties { priority, ..AccessProperties::default() };
@@ -159,7 +160,8 @@ async fn found(
 impl Call<'_> {
     /// Checks that the caller has the right that the operation needs.
     pub async fn judge(&mut self, operation: Operation) -> Result<(), Error> {
-        let (right, id) = (operation.right(), self.parameter(0).to_owned());
+        let right = operation.right();
+        let id = self.parameter(0).to_owned();
         let who = (&self.who, self.account);
         self.subject = match operation.is_about() {
             Some(Owned::Schedule) => {

@@ -194,7 +194,8 @@ fn node_view(cluster: &Cluster, pool: &PoolRecord, record: &NodeRecord) -> NodeV
         let task = cluster.task(subtask.map_or(recent.task, |subtask| subtask.task))?;
         let job = cluster.job(task.job)?.id.clone();
         let attempt = subtask.map_or(task.attempt_ref(), |subtask| subtask.attempt_ref());
-        let (container, subtask) = (container(cluster, attempt), subtask.map(|subtask| subtask.number));
+        let container = container(cluster, attempt);
+        let subtask = subtask.map(|subtask| subtask.number);
         Some(RecentView { job, record: task.clone(), subtask, container })
     });
     NodeView {
@@ -312,7 +313,9 @@ impl JobStatsSum {
 
 /// Sums the statistics of all jobs of an account.
 pub async fn account_stats(engine: &Engine, account: AccountId) -> Stats {
-    let (mut since, mut sum, mut seen) = (Timestamp::MAX, JobStatsSum::default(), None);
+    let mut since = Timestamp::MAX;
+    let mut sum = JobStatsSum::default();
+    let mut seen = None;
     let adding = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         since = since.min(cluster.clock());
@@ -449,7 +452,8 @@ fn schedule_view(cluster: &Cluster, key: ScheduleKey) -> Option<ScheduleView> {
 
 /// Sums the statistics of a schedule's existing jobs.
 pub async fn schedule_stats(engine: &Engine, schedule: &ScheduleRecord) -> Stats {
-    let (mut sum, mut seen) = (JobStatsSum::default(), None);
+    let mut sum = JobStatsSum::default();
+    let mut seen = None;
     let adding = engine.by_turns(|cluster, turn| {
         for job in cluster.jobs_of_schedule(schedule.key, seen) {
             sum.add(cluster, job);
@@ -623,7 +627,8 @@ pub fn tasks(
 
 /// Counts the tasks of the whole cluster by state: active, running, succeeded, failed.
 pub async fn task_totals(engine: &Engine) -> [u64; 4] {
-    let (mut totals, mut seen) = ([0; 4], JobKey::default());
+    let mut totals = [0; 4];
+    let mut seen = JobKey::default();
     let sum = engine.by_turns(|cluster, turn| {
         for job in cluster.jobs_after(seen) {
             let counts = &job.counts;

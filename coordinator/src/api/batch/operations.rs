@@ -168,7 +168,9 @@ fn routes() -> &'static [Route] {
 
 fn read(line: &'static str) -> Option<Route> {
     let mut parts = line.split(' ');
-    let (method, path, name) = (parts.next()?, parts.next()?, parts.next()?);
+    let method = parts.next()?;
+    let path = parts.next()?;
+    let name = parts.next()?;
     let success = parts.next()?.parse().ok()?;
     let segments = path.trim_start_matches('/').split('/').map(|segment| match segment {
         "{filePath}" => Segment::Rest,
@@ -259,7 +261,9 @@ mod tests {
     fn every_row_finds_itself() {
         for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
             let mut parts = line.split(' ');
-            let (method, path, name) = (parts.next().unwrap(), parts.next().unwrap(), parts.next().unwrap());
+            let method = parts.next().unwrap();
+            let path = parts.next().unwrap();
+            let name = parts.next().unwrap();
             let path: String = path.replace('{', "x").replace('}', "");
             assert_eq!(found(method, &path).0, name, "{line}");
         }

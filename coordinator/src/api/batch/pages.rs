@@ -168,7 +168,8 @@ impl<T: serde::de::DeserializeOwned + 'static> FromRequest for SignedJson<T> {
     type Future = LocalBoxFuture<'static, Result<SignedJson<T>, actix_web::Error>>;
 
     fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
-        let (request, mut payload) = (request.clone(), payload.take());
+        let request = request.clone();
+        let mut payload = payload.take();
         Box::pin(async move {
             signed_json(&request, &mut payload).await.map(SignedJson).map_err(|error| refusal(&error))
         })

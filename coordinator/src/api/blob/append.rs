@@ -24,7 +24,8 @@ const ATTEMPTS_MAX: usize = 5;
 
 pub async fn create(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
     let condition = call.write_condition()?;
-    let (headers, metadata) = (call.stored_headers(true)?, call.stored_metadata()?);
+    let headers = call.stored_headers(true)?;
+    let metadata = call.stored_metadata()?;
     if !body.read(0).await.is_ok_and(|body| body.is_empty()) {
         let why = "An append blob is made without content.";
         return Err(Error::new(Code::InvalidHeaderValue).because(why));
@@ -99,8 +100,8 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
         if known.blocks >= BLOCKS_MAX {
             return Err(Code::BlockCountExceedsLimit.into());
         }
-        let (chunks, parts) =
-            (call.api.storage.chunks.clone(), [known.content, block.content].map(Part::whole));
+        let chunks = call.api.storage.chunks.clone();
+        let parts = [known.content, block.content].map(Part::whole);
         let composed = tokio::task::spawn_blocking(move || compose(&chunks, &parts)).await;
         let content = composed.map_err(|_| Error::new(Code::InternalError))??;
         let action = BlobAction::Append {

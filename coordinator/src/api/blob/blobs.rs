@@ -161,7 +161,8 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let mut response = match is_structured {
         true => {
             let mut encoder = Encoder::new(length);
-            let (encoded_length, begin) = (encoder.encoded_length(), encoder.begin());
+            let encoded_length = encoder.encoded_length();
+            let begin = encoder.begin();
             let pieces =
                 |pieces: Vec<Bytes>| futures::stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>));
             let rest = stream.map_ok(move |bytes| pieces(encoder.push(bytes))).try_flatten();

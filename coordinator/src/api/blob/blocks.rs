@@ -68,7 +68,8 @@ fn block_id(call: &Call) -> Result<String, Error> {
 }
 
 async fn stage(call: &Call<'_>, id: String, stored: Stored) -> Result<HttpResponse, Error> {
-    let (container, blob) = (call.container.clone(), call.blob.clone());
+    let container = call.container.clone();
+    let blob = call.blob.clone();
     call.propose(BlobAction::Stage { container, blob, id, content: stored.content }).await?;
     let mut response = respond::written(StatusCode::CREATED, None);
     stored.sums.write(response.headers_mut());
@@ -132,7 +133,8 @@ pub async fn put_for(
 ) -> Result<(), Error> {
     let Stored { content, .. } =
         body.store_for(api, (account, container, blob), length, BLOCK_MAX, SumKinds::default()).await?;
-    let (container, blob) = (container.to_owned(), blob.to_owned());
+    let container = container.to_owned();
+    let blob = blob.to_owned();
     api.storage.propose(account, BlobAction::Stage { container, blob, id, content }, None).await??;
     Ok(())
 }
@@ -172,7 +174,9 @@ async fn compose_now(
     wanted: &[(Source, String)],
 ) -> Result<(Manifest, Composed), Error> {
     let known = look(api, to, wanted)?;
-    let (generation, chunks, list) = (known.generation, api.storage.chunks.clone(), wanted.to_vec());
+    let generation = known.generation;
+    let chunks = api.storage.chunks.clone();
+    let list = wanted.to_vec();
     let composed = tokio::task::spawn_blocking(move || compose_list(&chunks, &list, known)).await;
     let (content, list, base) = composed.map_err(|_| Error::new(Code::InternalError))??;
     Ok((content, Composed { generation, base, list }))
@@ -277,7 +281,9 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
     };
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
-        let (account, container, blob) = (call.account.id, &call.container, &call.blob);
+        let account = call.account.id;
+        let container = &call.container;
+        let blob = &call.blob;
         let set = blobs.staged(account, container, blob)?;
         let blob = match blobs.blob(account, container, blob) {
             Err(missing) if set.is_none() => return Err(Error::from(missing)),

@@ -194,7 +194,8 @@ impl<'a> Call<'a> {
     /// Parses the conditional headers. A tag condition was checked earlier, so the blob must not have changed since.
     pub fn condition(&self) -> Result<Condition, Error> {
         // Tag operations put the prefix `x-ms-blob-` on their conditional headers.
-        let (plain, prefixed) = (self.condition_of("")?, self.condition_of("x-ms-blob-")?);
+        let plain = self.condition_of("")?;
+        let prefixed = self.condition_of("x-ms-blob-")?;
         let mut condition = Condition {
             if_match: plain.if_match.or(prefixed.if_match),
             if_none_match: plain.if_none_match.or(prefixed.if_none_match),

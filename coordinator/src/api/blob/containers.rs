@@ -42,7 +42,9 @@ pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
 }
 
 pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
-    let (name, mut condition, metadata) = (call.container.clone(), call.condition()?, call.metadata()?);
+    let name = call.container.clone();
+    let mut condition = call.condition()?;
+    let metadata = call.metadata()?;
     let (version, owner) = find(call, |container| container.owner()).await?;
     if owner.is_some() && condition.if_match.is_none() {
         // Require the version that was checked: the container may be recreated under the same name by another owner.

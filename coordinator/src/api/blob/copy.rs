@@ -56,7 +56,8 @@ pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
     };
     let condition = call.write_condition()?;
     check_target(call, Some(&condition)).await.map_err(on_target)?;
-    let (given, mut labels) = (call.metadata()?, Labels::of(call)?);
+    let given = call.metadata()?;
+    let mut labels = Labels::of(call)?;
     let source = bring(call, None, PUT_MAX).await?;
     if copies_tags(call) {
         labels.tags = source.tags;
@@ -90,7 +91,8 @@ pub async fn copy(call: &Call<'_>) -> Result<HttpResponse, Error> {
 /// Put Blob From URL: creates a block blob without recording its source.
 pub async fn put(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let condition = call.write_condition()?;
-    let (given, metadata) = (call.stored_headers(false)?, call.stored_metadata()?);
+    let given = call.stored_headers(false)?;
+    let metadata = call.stored_metadata()?;
     check_target(call, Some(&condition)).await?;
     let source = bring(call, None, PUT_MAX).await?;
     let keeps = call.header("x-ms-copy-source-blob-properties") != Some("false");
@@ -227,7 +229,8 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
         // A key holder needs no signature for the account's blobs, nor does a person for containers that they may read.
         Err(auth::Denied::Missing) if account.id == call.account.id && call.may_read(&container) => true,
         Err(why) => {
-            let (text, answer) = (why.to_string(), Error::from(why));
+            let text = why.to_string();
+            let answer = Error::from(why);
             return Err(denied(answer.status, Some(answer.code.name()), text));
         }
     };
@@ -270,7 +273,8 @@ struct Keeping<'a>(&'a ChunkStore);
 
 impl Get for Keeping<'_> {
     async fn get(&mut self, ids: &[ChunkId]) -> Result<(), transfer::Error> {
-        let (store, ids) = (self.0.clone(), ids.to_vec());
+        let store = self.0.clone();
+        let ids = ids.to_vec();
         let keep = move || {
             let mut group = store.local().group();
             for id in ids {

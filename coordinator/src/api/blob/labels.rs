@@ -55,7 +55,8 @@ impl Labels {
 
     /// Splits stored metadata into the user's metadata and the labels (tier and tags).
     pub fn split(stored: &[(String, String)]) -> (Metadata, Labels) {
-        let (mut metadata, mut labels) = (Metadata::new(), Labels::default());
+        let mut metadata = Metadata::new();
+        let mut labels = Labels::default();
         for (name, value) in stored {
             match name.as_str() {
                 TIER => labels.tier = Some(value.clone()),
@@ -134,7 +135,8 @@ pub async fn set_tier(call: &Call<'_>) -> Result<HttpResponse, Error> {
         let why = format!("x-ms-access-tier must be one of {}, and not `{given}`.", TIERS.join(", "));
         return Err(Error::new(Code::InvalidHeaderValue).because(why));
     };
-    let (tier, tier_changed) = (Some(tier.to_owned()), Some((call.api.storage.clock)()));
+    let tier = Some(tier.to_owned());
+    let tier_changed = Some((call.api.storage.clock)());
     let make = |metadata, labels| Labels { tier: tier.clone(), tier_changed, ..labels }.join(metadata);
     change(call, true, make).await?;
     Ok(respond::written(StatusCode::OK, None))
@@ -167,7 +169,9 @@ async fn change(
         let (version, before) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
         call.check_write(&condition, Some(version))?;
         let (metadata, labels) = Labels::split(&before);
-        let (container, blob, metadata) = (call.container.clone(), call.blob.clone(), make(metadata, labels));
+        let container = call.container.clone();
+        let blob = call.blob.clone();
+        let metadata = make(metadata, labels);
         let action = if call.api.storage.backend.version() >= ClusterVersion::V11 {
             BlobAction::SwapMetadata { container, blob, base: version.etag, before, metadata, keeps_etag }
         } else {

@@ -87,7 +87,8 @@ fn parse_part<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<Part> {
     let outer = headers(lines)?;
     let content_id = outer.get("content-id").and_then(|id| id.to_str().ok()).map(str::to_owned);
     let mut words = lines.next()?.split_ascii_whitespace();
-    let (method, target) = (words.next()?, words.next()?);
+    let method = words.next()?;
+    let target = words.next()?;
     if !words.next()?.starts_with("HTTP/") || !target.starts_with('/') {
         return None;
     }

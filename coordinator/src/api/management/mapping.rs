@@ -183,7 +183,8 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
                 out.insert(to.to_owned(), from[name].clone());
             }
         };
-        let (fixed, formula) = (&scale["fixedScale"], &scale["autoScale"]);
+        let fixed = &scale["fixedScale"];
+        let formula = &scale["autoScale"];
         for name in
             ["targetDedicatedNodes", "targetLowPriorityNodes", "resizeTimeout", "nodeDeallocationOption"]
         {

@@ -102,8 +102,8 @@ async fn change(
                 cluster.application(account, &application).filter(|known| !known.packages.is_empty());
             record.map_or(Ok(()), |record| {
                 let owner = owner(cluster, account, record);
-                let (who, subject) =
-                    (caller.who(cluster), AccessProperties { owner, ..AccessProperties::default() });
+                let who = caller.who(cluster);
+                let subject = AccessProperties { owner, ..AccessProperties::default() };
                 access::check(&who, Right::Change, Thing::Application(id), &subject)
             })
         })?;
@@ -129,7 +129,8 @@ async fn activate(
     let (id, text) = path.into_inner();
     change(caller, &api, &id, |caller, application| {
         let version = version(&text)?;
-        let (container, blob) = (container_of(caller), blob_name(application, &version));
+        let container = container_of(caller);
+        let blob = blob_name(application, &version);
         api.engine.read(|cluster| super::results::check_use(cluster, caller, &container))?;
         let is_there =
             api.engine.read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());

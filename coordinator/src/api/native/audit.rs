@@ -35,7 +35,8 @@ async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<Bat
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
-    let (engine, wanted) = (api.engine.clone(), wanted.into_inner());
+    let engine = api.engine.clone();
+    let wanted = wanted.into_inner();
     match web::block(move || find(&engine, &caller, &wanted)).await {
         Ok(entries) => HttpResponse::Ok().json(AuditLog { entries }),
         Err(error) => refuse(&Error::new(Code::InternalError).because(error.to_string())),

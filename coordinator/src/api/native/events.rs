@@ -108,7 +108,8 @@ impl TaskEvents {
     pub fn start(engine: &Engine) -> TaskEvents {
         let (tell, news) = watch::channel(());
         let kept = Arc::new(Mutex::new(RecentEvents::default()));
-        let (mut events, ours) = (engine.events(), Arc::clone(&kept));
+        let mut events = engine.events();
+        let ours = Arc::clone(&kept);
         tokio::spawn(async move {
             loop {
                 let has_news = match events.recv().await {
@@ -342,10 +343,12 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 3);
         w.job("j", "p");
-        let (node, tasks) = (w.nodes("p")[0], w.tasks("j", 3));
+        let node = w.nodes("p")[0];
+        let tasks = w.tasks("j", 3);
         let [seen, skipped, later] = [0, 1, 2].map(|task| {
             w.run(node, tasks[task]);
-            let (events, mut alone) = (w.take_events(), RecentEvents::default());
+            let events = w.take_events();
+            let mut alone = RecentEvents::default();
             alone.take(&events);
             (alone.events[0].0, events)
         });
@@ -362,7 +365,8 @@ mod tests {
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");
-        let (node, a) = (w.nodes("p")[0], w.task("j", "a"));
+        let node = w.nodes("p")[0];
+        let a = w.task("j", "a");
         w.run(node, a);
         let events = w.take_events();
         let mut kept = RecentEvents::default();

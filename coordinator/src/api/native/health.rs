@@ -183,7 +183,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     let silent = facts.coordinators.iter().filter(|coordinator| coordinator.condition.is_none());
     let silent: Vec<&str> = silent.map(|coordinator| coordinator.name.as_str()).collect();
     if !silent.is_empty() {
-        let (names, verb) = (silent.join(", "), if silent.len() == 1 { "does" } else { "do" });
+        let names = silent.join(", ");
+        let verb = if silent.len() == 1 { "does" } else { "do" };
         let text = format!("coordinator {names} {verb} not answer, and {cost}");
         tell(Kind::SilentCoordinator, true, text);
     }
@@ -209,8 +210,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let off_ms = told.clock_off_ms;
         if off_ms.unsigned_abs() > CLOCK_OFF_MS {
             let refuses = refuses_clients(off_ms);
-            let (seconds, side) =
-                (off_ms.unsigned_abs() / 1_000, if off_ms > 0 { "ahead" } else { "behind" });
+            let seconds = off_ms.unsigned_abs() / 1_000;
+            let side = if off_ms > 0 { "ahead" } else { "behind" };
             let cost = if refuses { ", and it refuses clients" } else { "" };
             let text = format!("the clock of {} is {seconds} s {side}{cost}", called(coordinator));
             tell(Kind::WrongClock, refuses, text);
@@ -228,8 +229,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let takes = |one: &&Coordinator| {
             one.stays && one.works() && one.condition.as_ref().is_some_and(|told| !told.refuses_content)
         };
-        let (taking, wanted) =
-            (facts.coordinators.iter().filter(takes).count(), staying.min(usize::from(facts.copies_wanted)));
+        let taking = facts.coordinators.iter().filter(takes).count();
+        let wanted = staying.min(usize::from(facts.copies_wanted));
         let without_room = conditions().filter(|(_, told)| told.refuses_content && told.full.is_none());
         let names: Vec<String> = without_room.map(|(coordinator, _)| called(coordinator)).collect();
         if taking < wanted && staying > 1 {
@@ -271,7 +272,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         tell(Kind::LostWorker, false, text);
     }
     if !facts.awaited.is_empty() {
-        let (names, verb) = (facts.awaited.join(", "), if facts.awaited.len() == 1 { "does" } else { "do" });
+        let names = facts.awaited.join(", ");
+        let verb = if facts.awaited.len() == 1 { "does" } else { "do" };
         tell(Kind::LostWorker, false, format!("worker {names} {verb} not answer; tasks may still run there"));
     }
     for name in &facts.not_rebooted {
@@ -393,7 +395,8 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
             .partition(|pool| Some(pool.account) == viewer.account);
         // `/metrics` has no account, and covers all accounts like the operator's status.
         let sees = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
-        let (blobs, accounts) = (cluster.blobs(), || cluster.accounts().filter(|(id, _)| sees(*id)));
+        let blobs = cluster.blobs();
+        let accounts = || cluster.accounts().filter(|(id, _)| sees(*id));
         let with_one_copy = accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
         Facts {
             coordinators,
@@ -458,7 +461,8 @@ impl CoordinatorReports {
         let mut all = Vec::new();
         for record in cluster.coordinators() {
             let number = record.member.unwrap_or_default();
-            let (votes, stays) = (voters.remove(&number), !cluster.is_leaving(&record.peer));
+            let votes = voters.remove(&number);
+            let stays = !cluster.is_leaving(&record.peer);
             if votes || stays {
                 let condition = condition(number, &record.peer);
                 all.push(Coordinator { name: record.name.clone(), votes, stays, condition });
@@ -624,7 +628,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_workers_does_not_hold_up_maintenance() {
-        let (lost, unusable) = (vec!["w".to_owned()], vec![("own".to_owned(), 1)]);
+        let lost = vec!["w".to_owned()];
+        let unusable = vec![("own".to_owned(), 1)];
         let first_lost = Some("w".to_owned());
         let facts = Facts { lost, first_lost, unusable, unusable_elsewhere: 2, ..cluster("abc") };
         let problems = judge(&facts);

@@ -72,7 +72,8 @@ pub async fn whole_task(
     job: &str,
     task: &str,
 ) -> Result<Option<TaskDetails>, store::Error> {
-    let (account, may_read) = (caller.account, watch.engine.read(|cluster| caller.may_read(cluster, job)));
+    let account = caller.account;
+    let may_read = watch.engine.read(|cluster| caller.may_read(cluster, job));
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(account, &JobId::new(job).ok()?)?;
         let task = cluster.task_by_id(job.key, &TaskId::new(task).ok()?)?;
@@ -357,7 +358,8 @@ pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(P
         let pool = cluster.pool_by_id(caller.account, &id)?;
         Some((pool.key, of_pool(cluster, pool)))
     })?;
-    let (mut nodes, mut seen) = (Vec::new(), None);
+    let mut nodes = Vec::new();
+    let mut seen = None;
     let listing = engine.by_turns(|cluster, turn| {
         for node in cluster.nodes_of(pool, seen.take()) {
             nodes.push(in_pool(cluster, caller, node));

@@ -106,7 +106,8 @@ pub fn after(
         Order::OpenFirst if place.is_some_and(|(is_over, _)| is_over) => Box::new(jobs(true)),
         Order::OpenFirst => Box::new(jobs(false).chain(jobs(true))),
         Order::Newest => {
-            let (mut open, mut over) = (jobs(false).peekable(), jobs(true).peekable());
+            let mut open = jobs(false).peekable();
+            let mut over = jobs(true).peekable();
             Box::new(iter::from_fn(move || match (open.peek(), over.peek()) {
                 (Some(one), Some(other)) if one.key < other.key => over.next(),
                 (None, _) => over.next(),
@@ -125,7 +126,9 @@ pub async fn find(
     most: usize,
     looked_at_max: usize,
 ) -> (Vec<JobKey>, Option<JobCursor>) {
-    let (mut found, mut seen, mut looked_at) = (Vec::new(), place, 0);
+    let mut found = Vec::new();
+    let mut seen = place;
+    let mut looked_at = 0;
     let looking = engine.by_turns(|cluster, turn| {
         for job in after(cluster, account, order, seen) {
             if found.len() == most || looked_at == looked_at_max {
@@ -239,7 +242,8 @@ async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) 
         None => 0,
     };
     let turns = turn::of_jobs(engine, account, &found).await;
-    let (mut jobs, mut rest) = (Vec::with_capacity(found.len()), found.into_iter());
+    let mut jobs = Vec::with_capacity(found.len());
+    let mut rest = found.into_iter();
     let showing = engine.by_turns(|cluster, turn| {
         for key in rest.by_ref() {
             // Skip a job that was deleted in the meantime.

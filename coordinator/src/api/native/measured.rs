@@ -181,7 +181,8 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
 /// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that supervise tasks). Operators get all
 /// notes; other users learn only of the idle GPUs of their own jobs, and that the cluster has no worker.
 pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
-    let (is_operator, mut notes) = (caller.who(cluster) == Who::Operator, Vec::new());
+    let is_operator = caller.who(cluster) == Who::Operator;
+    let mut notes = Vec::new();
     if cluster.hosts_after(HostKey::default()).next().is_none() {
         notes.push(
             "the cluster has no worker, so no task can run; `lote token create` shows how to add one"

@@ -235,7 +235,8 @@ async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpR
 }
 
 pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member> {
-    let (room, sharing) = (room(cluster), sharing_hosts(cluster));
+    let room = room(cluster);
+    let sharing = sharing_hosts(cluster);
     let forecast = Forecast::of(cluster, clock::wall());
     let shown = cluster.members().map(|member| {
         let host = cluster.host_by_peer(&member.peer);
@@ -380,7 +381,8 @@ async fn set_lease(
 }
 
 fn shown_time(admin: &Admin) -> Clock {
-    let (now, latest) = (clock::wall(), admin.engine.read(Cluster::clock));
+    let now = clock::wall();
+    let latest = admin.engine.read(Cluster::clock);
     Clock { clock: now.to_string(), ahead_ms: latest.since_ms(now) }
 }
 

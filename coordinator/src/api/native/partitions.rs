@@ -88,7 +88,8 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         Some((shown, totals))
     })?;
     // A pool may have thousands of hosts, so read them in batches and release the lock between batches.
-    let (mut left, mut hosts) = (totals.into_iter(), Vec::new());
+    let mut left = totals.into_iter();
+    let mut hosts = Vec::new();
     let some = |cluster: &Cluster, turn: &mut Turn| {
         for (host, on) in left.by_ref() {
             hosts.extend(of_host(cluster, host, &on));

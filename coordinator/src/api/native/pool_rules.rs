@@ -88,8 +88,8 @@ pub fn needs_an_operator(
     limit: Span,
     forecast: &OnceCell<Forecast>,
 ) -> Option<String> {
-    let (old_ms, new_ms) =
-        (task.constraints.max_wall_clock.as_limit_ms()?, limit.as_limit_ms().unwrap_or(u64::MAX));
+    let old_ms = task.constraints.max_wall_clock.as_limit_ms()?;
+    let new_ms = limit.as_limit_ms().unwrap_or(u64::MAX);
     let job = cluster.job(task.job).filter(|_| new_ms > old_ms)?;
     let rules = &cluster.pool_by_id(job.account, &job.spec.pool)?.spec.rules;
     if let Some(max_ms) = rules.exceeded_by(limit) {

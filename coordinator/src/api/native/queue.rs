@@ -192,7 +192,8 @@ async fn add_tasks(
 ) -> Option<TaskId> {
     let omits_ended =
         detail == TaskDetail::Open && view.active + view.running + view.succeeded + view.failed > 1;
-    let (mut attempts, mut waiting) = (Vec::new(), Ranges::default());
+    let mut attempts = Vec::new();
+    let mut waiting = Ranges::default();
     let looking = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         // Cache the wait reason: it is the same for most tasks of a job, and slow to compute.
@@ -293,7 +294,8 @@ fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
 fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let node = task.last_node.filter(|_| task.state() != TaskState::Active);
     let host_name = |node| inspect::machine_name(cluster, node);
-    let (host, job) = (node.map(host_name), cluster.job(task.job));
+    let host = node.map(host_name);
+    let job = cluster.job(task.job);
     let others =
         cluster.subtasks_of(task.key).filter(|subtask| node.is_some_and(|first| first != subtask.node));
     let nodes: Vec<_> = node.into_iter().chain(others.map(|subtask| subtask.node)).collect();

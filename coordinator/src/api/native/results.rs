@@ -39,7 +39,8 @@ async fn answer(
 
 /// Creates the container if it is missing, and returns a write signature for it. `None` selects the caller's default container.
 pub async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Result<StoreGrant, Error> {
-    let (account, user) = (caller.account, caller.rights.user());
+    let account = caller.account;
+    let user = caller.rights.user();
     let default = reserved::results_of(user.map(|user| user.id));
     let container = named.unwrap_or(&default).to_owned();
     if !is_container_name(&container) {

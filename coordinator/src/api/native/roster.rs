@@ -114,7 +114,8 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
     let links =
         cluster.blobs().containers_of(account, name).filter(|container| !container.policies.is_empty());
     let links = links.map(|container| {
-        let (name, condition) = (container.name.to_string(), Condition::default());
+        let name = container.name.to_string();
+        let condition = Condition::default();
         Action::Blob(Box::new(BlobAction::ContainerPolicies { name, condition, policies: Vec::new() }))
     });
     let schedules = cluster.schedules(account, None).filter(move |schedule| {

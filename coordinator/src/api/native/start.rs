@@ -120,10 +120,13 @@ fn in_released_form(
     before: &StartConditions,
     change: &StartChange,
 ) -> Option<Vec<Action>> {
-    let (job, condition) = (|| job.clone(), Condition::default);
+    let job = || job.clone();
+    let condition = Condition::default;
     let disable = || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
     let enable_if = |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
-    let (is_held, has_time, waits) = (before.hold.all, before.not_before.is_some(), !before.after.is_empty());
+    let is_held = before.hold.all;
+    let has_time = before.not_before.is_some();
+    let waits = !before.after.is_empty();
     let awaited = |dependency: &JobDependency| {
         let id = match &dependency.on {
             OtherJob::Id(id) => id.clone(),

@@ -74,7 +74,8 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
         (pools(cluster, account, &groups), newest.map(|job| jobs::shown(cluster, job)).collect())
     });
     let hosts = hosts(&watch.engine, &facts).await;
-    let (told, clocks) = (watch.versions.told(), watch.replica.clocks());
+    let told = watch.versions.told();
+    let clocks = watch.replica.clocks();
     Status {
         health: health::shown(&problems),
         software: version::software().to_owned(),
@@ -131,7 +132,8 @@ fn members(
         peer: record.peer.clone(),
         addresses: record.addresses.clone(),
         coordinator: record.member.map(|member| {
-            let (known, build) = (raft.get(&member), builds.get(&record.peer));
+            let known = raft.get(&member);
+            let build = builds.get(&record.peer);
             view::Coordinator {
                 member,
                 leaving: cluster.is_leaving(&record.peer),
@@ -164,7 +166,8 @@ pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
 
 async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> {
     let facts: BTreeMap<u32, &HostSessionStatus> = facts.iter().map(|facts| (facts.host, facts)).collect();
-    let (mut hosts, mut seen) = (Vec::new(), HostKey::default());
+    let mut hosts = Vec::new();
+    let mut seen = HostKey::default();
     let sharing = engine.read(sharing_hosts);
     let looking = engine.by_turns(|cluster, turn| {
         for host in cluster.hosts_after(seen) {

@@ -241,7 +241,8 @@ impl JobWriter<'_> {
 
     /// Creates the job with as many tasks as fit into one command, and then adds the others.
     async fn create(&self, specs: &Specs<'_>) -> Result<(), Error> {
-        let (mut arrays, mut singles) = (specs.arrays().peekable(), specs.singles().peekable());
+        let mut arrays = specs.arrays().peekable();
+        let mut singles = specs.singles().peekable();
         let mut room = COMMAND_BYTES.saturating_sub(weigh(&specs.job));
         let mut notification = specs.notification.clone();
         let together = notification.take_if(|job| weigh(job) <= room);
@@ -309,7 +310,8 @@ impl JobWriter<'_> {
         mut singles: Peekable<impl Iterator<Item = TaskAdd>>,
         ends: bool,
     ) -> Result<(), Error> {
-        let (job, key) = (&self.job, self.number()?);
+        let job = &self.job;
+        let key = self.number()?;
         for array in arrays {
             // Wait until the previous array is added, because a job accepts one array at a time.
             while self.api.engine.read(|cluster| cluster.array_left(key)) > 0 {

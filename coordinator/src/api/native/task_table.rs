@@ -53,14 +53,16 @@ fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Res
     let as_id = |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
     let after = after.map(as_id).transpose()?;
     let tasks: Vec<(TaskRecord, TaskRow)> = engine.read(|cluster| {
-        let (job, who) = (lookup::job_key(cluster, caller.account, job)?, caller.who(cluster));
+        let job = lookup::job_key(cluster, caller.account, job)?;
+        let who = caller.who(cluster);
         for run in cluster.runs(job) {
             access::check(&who, Right::Read, Thing::Job(run.id.as_str()), &AccessProperties::of(&run.spec))?;
         }
         let tasks = cluster.latest_tasks(job, after.as_ref()).take(TASKS_MAX + 1);
         Ok::<_, Error>(tasks.map(|task| (task.clone(), of_record(cluster, task))).collect())
     })?;
-    let (mut page, mut bytes) = (TaskPage::default(), 0);
+    let mut page = TaskPage::default();
+    let mut bytes = 0;
     for (task, mut row) in tasks {
         if page.tasks.len() == TASKS_MAX || bytes > BYTES_MAX {
             page.next = page.tasks.last().map(|last| last.id.clone());

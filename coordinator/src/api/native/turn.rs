@@ -40,7 +40,8 @@ pub async fn of_jobs(
     jobs: &[JobKey],
 ) -> BTreeMap<JobKey, QueuePosition> {
     let waits = |job: &&JobRecord| job.counts.running == 0 && job.counts.active > 0;
-    let (now, mut waiting) = (clock::wall(), Vec::new());
+    let now = clock::wall();
+    let mut waiting = Vec::new();
     let mut pools: BTreeMap<PoolId, (BTreeMap<JobKey, u64>, CompletionRate)> = BTreeMap::new();
     let mut planned = BTreeSet::new();
     engine.read(|cluster| {
@@ -119,7 +120,8 @@ mod tests {
         let b1 = job("b1", "ben");
         let found = places(&w.cluster, pool, w.now, COUNTED_MAX);
         assert_eq!(found, BTreeMap::from([(a1, 1), (b1, 2), (a2, 3), (a3, 4)]));
-        let (node, task) = (w.nodes("p")[0], w.task_named("a1", "t").key);
+        let node = w.nodes("p")[0];
+        let task = w.task_named("a1", "t").key;
         w.run(node, task);
         assert_eq!(places(&w.cluster, pool, w.now, COUNTED_MAX), BTreeMap::from([(b1, 1), (a2, 2), (a3, 3)]));
     }

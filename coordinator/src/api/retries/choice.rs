@@ -89,7 +89,8 @@ impl Choice {
         };
         tasks.sort_unstable_by_key(|task| task.key);
         tasks.dedup_by_key(|task| task.key);
-        let (pieces, can_be_reactivated) = (pieces(&tasks), tasks.iter().all(|task| task.can_be_reactivated));
+        let pieces = pieces(&tasks);
+        let can_be_reactivated = tasks.iter().all(|task| task.can_be_reactivated);
         let mut choice = Choice { tasks, can_be_reactivated, ..Choice::default() };
         for some in pieces.chunks(READ_AT_ONCE) {
             for Piece::One(task) | Piece::Array(task, _) in some {
@@ -203,7 +204,8 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
             }
         }
     };
-    let (mut tasks, mut seen) = (Vec::new(), None);
+    let mut tasks = Vec::new();
+    let mut seen = None;
     let looking = engine.by_turns(|cluster, turn| {
         let after = seen.take();
         for task in cluster.tasks_of(part, after.as_ref()) {
@@ -231,7 +233,8 @@ fn pieces(tasks: &[Chosen]) -> Vec<Piece> {
     let number = |task: &Chosen| task.id.as_str().parse::<u32>().ok();
     let array = |some: &[Chosen]| {
         let [first, second, ..] = some else { return None };
-        let (count, step) = (some.len().try_into().ok()?, number(second)?.checked_sub(number(first)?)?);
+        let count = some.len().try_into().ok()?;
+        let step = number(second)?.checked_sub(number(first)?)?;
         (some.len() > FEW_MAX)
             .then_some(Piece::Array(first.key, SteppedRange { first: number(first)?, step, count }))
     };

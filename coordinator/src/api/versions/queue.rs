@@ -68,7 +68,9 @@ async fn whole_queue(
         return refuse(&error.into());
     }
     let mut query = filter.with(if used { TaskDetail::Usage } else { TaskDetail::All });
-    let (mut list, mut jobs, mut tasks) = (JobList::default(), 0, 0);
+    let mut list = JobList::default();
+    let mut jobs = 0;
+    let mut tasks = 0;
     let mut is_cut = false;
     loop {
         let page = queue::page(&api.engine, &caller, &query).await;

@@ -264,7 +264,8 @@ impl World {
             },
         };
         let stage = Stage::Write(0);
-        let (began, is_slow) = (self.now, self.rng.random_bool(0.3));
+        let began = self.now;
+        let is_slow = self.rng.random_bool(0.3);
         self.uploads.push(Upload {
             at,
             second,
@@ -292,7 +293,8 @@ impl World {
 
     fn step_upload(&mut self, which: usize) {
         let mut upload = self.uploads.swap_remove(which);
-        let (here, there) = (self.clock(upload.at).wall_ms, self.clock(upload.second).wall_ms);
+        let here = self.clock(upload.at).wall_ms;
+        let there = self.clock(upload.second).wall_ms;
         upload.stage = match upload.stage {
             Stage::Write(next) => match upload.chunks.get(next) {
                 Some(id) => {
@@ -373,7 +375,8 @@ impl World {
         let next = match step {
             None => {
                 let pace = if self.rng.random_bool(0.5) { Pace::Soon } else { Pace::Usual };
-                let (clock, hold) = (self.clock(at), self.oldest_hold(at));
+                let clock = self.clock(at);
+                let hold = self.oldest_hold(at);
                 let Some(slice) = self.coordinators[at].collector.begin(clock, pace, hold) else { return };
                 Some(Collecting::Begun { slice })
             }
@@ -587,7 +590,9 @@ impl World {
 #[test]
 fn no_crash_point_makes_a_manifest_unreadable() {
     let wanted = std::env::var("LOTE_CRASH_POINTS").ok().and_then(|text| text.parse().ok()).unwrap_or(600);
-    let (mut crashes, mut removed, mut copied) = (0, 0, 0);
+    let mut crashes = 0;
+    let mut removed = 0;
+    let mut copied = 0;
     let mut seed = 0;
     while crashes < wanted {
         let world = World::new(seed, Plant::Nothing).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));

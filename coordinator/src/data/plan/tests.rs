@@ -12,7 +12,8 @@ fn peers(count: usize) -> Vec<PeerId> {
 
 #[test]
 fn many_hosts_make_a_chain_and_the_coordinator_uploads_once() {
-    let (mut plan, peers) = (DistributionPlan::default(), peers(8));
+    let mut plan = DistributionPlan::default();
+    let peers = peers(8);
     let firsts: Vec<Source> = peers.iter().map(|peer| plan.want(0, CONTENT, LENGTH, *peer, 0)[0]).collect();
     assert_eq!(firsts[0], Source::Coordinator);
     for (number, source) in firsts.iter().enumerate().skip(1) {
@@ -22,7 +23,8 @@ fn many_hosts_make_a_chain_and_the_coordinator_uploads_once() {
 
 #[test]
 fn a_host_that_loses_its_source_takes_that_ones_place() {
-    let (mut plan, peers) = (DistributionPlan::default(), peers(4));
+    let mut plan = DistributionPlan::default();
+    let peers = peers(4);
     peers.iter().for_each(|peer| drop(plan.want(0, CONTENT, LENGTH, *peer, 0)));
     for (peer, have) in peers.iter().zip([50, 40, 30, 20]) {
         plan.progress(CONTENT, *peer, have);
@@ -36,7 +38,8 @@ fn a_host_that_loses_its_source_takes_that_ones_place() {
 
 #[test]
 fn latecomers_take_who_holds_it_and_liars_are_asked_by_nobody() {
-    let (mut plan, peers) = (DistributionPlan::default(), peers(4));
+    let mut plan = DistributionPlan::default();
+    let peers = peers(4);
     plan.want(0, CONTENT, LENGTH, peers[0], 0);
     plan.done(CONTENT, peers[0]);
     assert_eq!(plan.held(CONTENT, peers[0]), LENGTH);
@@ -51,7 +54,8 @@ fn latecomers_take_who_holds_it_and_liars_are_asked_by_nobody() {
 
 #[test]
 fn whoever_lies_pulls_from_the_end_of_the_chain() {
-    let (mut plan, peers) = (DistributionPlan::default(), peers(4));
+    let mut plan = DistributionPlan::default();
+    let peers = peers(4);
     peers.iter().for_each(|peer| drop(plan.want(0, CONTENT, LENGTH, *peer, 0)));
     let instead = plan.failed(1, CONTENT, peers[1], Source::Host(peers[0]), Trouble::Lying);
     assert_eq!(instead, [Source::Coordinator], "all others hang on this one");
@@ -65,7 +69,8 @@ fn whoever_lies_pulls_from_the_end_of_the_chain() {
 
 #[test]
 fn everything_is_bounded() {
-    let (mut plan, peers) = (DistributionPlan::default(), peers(1));
+    let mut plan = DistributionPlan::default();
+    let peers = peers(1);
     for number in 0..CONTENTS_MAX as u64 + 10 {
         let mut id = [0; 32];
         id[..8].copy_from_slice(&number.to_le_bytes());

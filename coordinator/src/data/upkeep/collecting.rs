@@ -246,7 +246,8 @@ fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChun
 
 /// Returns the number of removed chunks, and their bytes.
 fn remove(upkeep: &Upkeep, slice: Slice, removals: &[Removal]) -> Result<(u64, u64), String> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for (at, removal) in removals.iter().enumerate() {
         if upkeep.is_stopping() || upkeep.deferred().is_some() || !slice.stands(Clock::now()) {
             break;
@@ -314,8 +315,10 @@ mod tests {
         let settings =
             Settings { every: Duration::from_secs(3_600), ..Settings::of_grace(Duration::from_secs(2)) };
         let chunks = rig.api.storage.chunks.clone();
-        let (others, farewells) = (Arc::new(Others::default), Farewells::default());
-        let (storage, known) = (rig.api.storage.clone(), CopiesStatus::open(rig.folder.path()));
+        let others = Arc::new(Others::default);
+        let farewells = Farewells::default();
+        let storage = rig.api.storage.clone();
+        let known = CopiesStatus::open(rig.folder.path());
         let upkeep = Upkeep::new(storage, network, others, farewells, known, settings);
         upkeep.start();
 

@@ -28,7 +28,8 @@ pub(super) struct Copied {
 
 /// Fetches these chunks into the store. Starts no further chunk once `goes_on` returns false. Blocks.
 pub(super) fn copy(store: &ChunkStore, ids: &[ChunkId], goes_on: &(dyn Fn() -> bool + Sync)) -> Copied {
-    let (next, copied) = (AtomicUsize::new(0), Mutex::new(Copied::default()));
+    let next = AtomicUsize::new(0);
+    let copied = Mutex::new(Copied::default());
     let take = || ids.get(next.fetch_add(1, Ordering::Relaxed)).copied().filter(|_| goes_on());
     let work = || {
         let mut group = store.group();

@@ -38,7 +38,9 @@ pub(super) async fn pass(
     }
     // Bring the local state up to date first: a stale state would refer to chunks that were collected long ago.
     upkeep.inner.storage.backend.linearize().await.map_err(behind)?;
-    let (work, mut silent, runtime) = (upkeep.clone(), std::mem::take(silence), Handle::current());
+    let work = upkeep.clone();
+    let mut silent = std::mem::take(silence);
+    let runtime = Handle::current();
     let task = tokio::task::spawn_blocking(move || {
         let mut copying = Duration::ZERO;
         let result = Pass::new(&work, others, &runtime, &mut silent, &mut copying).run();
@@ -487,13 +489,15 @@ mod tests {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(Identity::ephemeral(), listen)).await.unwrap();
         let storage = Storage::new(rig.local.clone(), chunks, clock::wall);
-        let (others, known) = (Arc::new(Others::default), CopiesStatus::open(rig.folder.path()));
+        let others = Arc::new(Others::default);
+        let known = CopiesStatus::open(rig.folder.path());
         Upkeep::new(storage, network, others, Farewells::default(), known, Settings::default())
     }
 
     #[actix_rt::test]
     async fn a_coordinator_that_is_behind_calls_no_deleted_file_lost() {
-        let (rig, folder) = (Rig::new(), tempfile::tempdir().unwrap());
+        let rig = Rig::new();
+        let folder = tempfile::tempdir().unwrap();
         rig.create("cont").await;
         for name in ["before", "during", "lost"] {
             assert_eq!(rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status, 201);
@@ -519,13 +523,16 @@ mod tests {
 
     #[actix_rt::test]
     async fn reading_a_list_for_repair_makes_no_copy_of_it() {
-        let (rig, folder) = (Rig::new(), tempfile::tempdir().unwrap());
+        let rig = Rig::new();
+        let folder = tempfile::tempdir().unwrap();
         rig.create("cont").await;
         assert_eq!(rig.put("/acct/cont/large", &[], &vec![7; CHUNK + 1]).await.status, 201);
         let here = ChunkStore::open(folder.path()).unwrap();
         let upkeep =
             newcomer(&rig, here.with_elsewhere(Arc::new(Other(rig.api.storage.chunks.clone())))).await;
-        let (runtime, mut silence, mut copying) = (Handle::current(), Silence::default(), Duration::ZERO);
+        let runtime = Handle::current();
+        let mut silence = Silence::default();
+        let mut copying = Duration::ZERO;
         let mut met = Vec::new();
         let mut pass = Pass::new(&upkeep, Others::default(), &runtime, &mut silence, &mut copying);
         pass.walk(|_, id, _| met.push(id)).unwrap();

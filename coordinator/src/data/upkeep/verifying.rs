@@ -21,7 +21,8 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
         status.verification.total = status.chunks;
         status.chunks
     };
-    let (mut done, mut trouble) = (0, Ok(()));
+    let mut done = 0;
+    let mut trouble = Ok(());
     for byte in 0..=255_u8 {
         let mut ids: Vec<ChunkId> = Vec::new();
         store.list(byte, |chunk| ids.push(chunk.id)).map_err(|error| error.to_string())?;
@@ -76,8 +77,10 @@ mod tests {
         fs::write(store.path(damaged), "something else").unwrap();
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(Identity::ephemeral(), listen)).await.unwrap();
-        let (others, farewells) = (Arc::new(Others::default), Farewells::default());
-        let (storage, known) = (rig.api.storage.clone(), CopiesStatus::open(rig.folder.path()));
+        let others = Arc::new(Others::default);
+        let farewells = Farewells::default();
+        let storage = rig.api.storage.clone();
+        let known = CopiesStatus::open(rig.folder.path());
         let upkeep = Upkeep::new(storage, network, others, farewells, known, Settings::default());
         upkeep.start();
         let trouble = pass(&upkeep, true).await.unwrap_err();

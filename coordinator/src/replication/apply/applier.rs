@@ -220,7 +220,8 @@ impl<M: Machine> Applier<M> {
         }
         let stamp = Stamp { index, now: next.now };
         let mut unstorable = None;
-        let (build, view) = (&mut self.build, &self.view);
+        let build = &mut self.build;
+        let view = &self.view;
         let mut position = |batch: &Batch| {
             next.hash = self.applied.hash_after(index, batch);
             let more = position_write(&next).unwrap_or_else(|error| {

@@ -59,7 +59,8 @@ impl<M> Clone for StateMachine<M> {
 impl<M: Machine> StateMachine<M> {
     /// Starts the applying thread; it gives the applier back when all handles are dropped.
     pub fn on_thread(applier: Applier<M>) -> io::Result<(StateMachine<M>, JoinHandle<Applier<M>>)> {
-        let (view, room) = (applier.view(), applier.snapshots().room());
+        let view = applier.view();
+        let room = applier.snapshots().room();
         let (queue, jobs) = mpsc::sync_channel::<Job<M>>(JOBS_MAX);
         let work = move || {
             let mut applier = applier;
@@ -74,7 +75,8 @@ impl<M: Machine> StateMachine<M> {
 
     /// Applies entries on the caller's thread, which blocks but is deterministic.
     pub fn inline(applier: Applier<M>) -> StateMachine<M> {
-        let (view, room) = (applier.view(), applier.snapshots().room());
+        let view = applier.view();
+        let room = applier.snapshots().room();
         StateMachine { way: Way::Inline(Arc::new(Mutex::new(applier))), view, room }
     }
 
@@ -92,7 +94,8 @@ impl<M: Machine> StateMachine<M> {
     /// failed install as fatal.
     pub async fn prepare(&self, file: SnapshotFile) -> Result<Applied, Error> {
         let fresh = self.call(Applier::fresh).await?;
-        let (store, room) = (fresh.clone(), self.room.clone());
+        let store = fresh.clone();
+        let room = self.room.clone();
         let filled = move || -> Result<Applied, Error> {
             let position = snapshot::load_while(&file, &*store, &room)?;
             applier::check_position(&*store, &position)?;

@@ -42,7 +42,8 @@ impl<C: Types> Driver<C> {
                 })
             }
         };
-        let (own, forwarded) = (std::mem::take(&mut self.reads), std::mem::take(&mut self.forwarded_reads));
+        let own = std::mem::take(&mut self.reads);
+        let forwarded = std::mem::take(&mut self.forwarded_reads);
         Some(Question { place, own, forwarded, answer })
     }
 

@@ -37,7 +37,8 @@ impl Disks for MachineDisks {
     }
 
     fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error> {
-        let (folder, cache_bytes) = (path.to_owned(), self.store_cache_bytes);
+        let folder = path.to_owned();
+        let cache_bytes = self.store_cache_bytes;
         let room = Room::below(Arc::new(*self), path);
         let open = move || -> Result<Arc<dyn Store>, store::Error> {
             Ok(Arc::new(SledStore::open(&folder, cache_bytes)?))

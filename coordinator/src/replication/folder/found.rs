@@ -102,7 +102,8 @@ pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
             create_folder(&replaced).map_err(io_error(&replaced))?;
         }
         for name in ["state", "raft"] {
-            let (from, to) = (root.join(name), replaced.join(name));
+            let from = root.join(name);
+            let to = replaced.join(name);
             if from.exists() {
                 remove(&to)?;
                 fs::rename(&from, &to).map_err(io_error(&from))?;

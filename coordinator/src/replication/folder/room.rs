@@ -153,7 +153,8 @@ impl Gate {
     pub async fn watch_largest(self) {
         let mut has_room = self.has_room.clone();
         while has_room.wait_for(|has_room| !has_room).await.is_ok() {
-            let (disks, folder) = (Arc::clone(&self.disks), self.folder.clone());
+            let disks = Arc::clone(&self.disks);
+            let folder = self.folder.clone();
             let beside = move || disks.largest(&folder);
             let found = tokio::task::spawn_blocking(beside).await.unwrap_or_default();
             *self.largest.lock() = found;

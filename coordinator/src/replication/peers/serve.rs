@@ -61,7 +61,8 @@ fn is_speaker<C: Types>(raft: &Raft<C>, peer: PeerId, member: MemberId) -> bool 
 
 async fn accept_raft<C: Types>(mut incoming: Incoming, raft: Raft<C>, guard: Guard) {
     while let Some((peer, stream)) = incoming.next().await {
-        let (raft, guard) = (raft.clone(), guard.clone());
+        let raft = raft.clone();
+        let guard = guard.clone();
         let serving = async move {
             let answer = |question: RaftQuestion| answer(raft.clone(), peer, question, &guard);
             if let Err(error) = link::answer_all(stream, AT_ONCE_MAX, answer).await {
@@ -131,7 +132,8 @@ async fn accept_snapshots<C: Types, M: Machine>(
             tracing::debug!(%peer, "refused a snapshot because another one is still being received");
             continue;
         };
-        let (raft, machine) = (raft.clone(), machine.clone());
+        let raft = raft.clone();
+        let machine = machine.clone();
         tokio::spawn(async move {
             let speaks = |member| is_speaker(&raft, peer, member);
             match transfer::receive(&raft, &machine, &mut stream, speaks).await {

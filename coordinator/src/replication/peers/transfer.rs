@@ -157,7 +157,8 @@ async fn fill_and_install<C: Types, M: Machine>(
     let path = file.path.clone();
     let mut out = place.run(move || private_file::create(&path)).await??;
     let mut piece = vec![0; PIECE_BYTES];
-    let (mut left, mut allowed) = (head.size_bytes, 0);
+    let mut left = head.size_bytes;
+    let mut allowed = 0;
     while left > 0 {
         if allowed == 0 {
             if !machine.room().has(LOOK_EVERY_BYTES) {

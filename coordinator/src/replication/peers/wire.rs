@@ -190,7 +190,8 @@ impl RaftQuestion {
         request: AppendEntriesRequest<C>,
     ) -> Result<(RaftQuestion, Option<LogId<MemberId>>), codec::Error> {
         let mut entries = Vec::with_capacity(request.entries.len());
-        let (mut bytes, mut cut) = (0, None);
+        let mut bytes = 0;
+        let mut cut = None;
         for entry in &request.entries {
             let log::Entry { body, .. } = types::to_log::<C>(entry)?;
             bytes += body.len();

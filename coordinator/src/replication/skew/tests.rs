@@ -95,7 +95,8 @@ type Change = fn(&mut ClockFacts);
 /// Applies each change at the given second, and returns a letter for each result: `-` no restriction, `e` may not start an election, `s`
 /// sends no heartbeats.
 fn duties(looks: &[(u64, Change)]) -> String {
-    let (mut keeper, mut look) = (Keeper::default(), ClockFacts::default());
+    let mut keeper = Keeper::default();
+    let mut look = ClockFacts::default();
     let mut said = String::new();
     for (second, change) in looks {
         change(&mut look);

@@ -67,7 +67,8 @@ pub async fn watch_clocks<C: Types>(
         let was_off = keeper.is_off();
         let duty = keeper.next(look);
         if keeper.is_off() != was_off {
-            let (off_ms, is_off) = (look.off_ms, keeper.is_off());
+            let off_ms = look.off_ms;
+            let is_off = keeper.is_off();
             tracing::warn!(
                 off_ms,
                 is_off,

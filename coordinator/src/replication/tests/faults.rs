@@ -341,7 +341,8 @@ fn a_folder_of_something_else_is_not_recovered() {
 #[tokio::test]
 async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
     let base = tempfile::tempdir().unwrap();
-    let (folder, older) = (base.path().join("folder"), base.path().join("older"));
+    let folder = base.path().join("folder");
+    let older = base.path().join("older");
     let commands = history();
     let half = commands.len() / 2;
     let mut hash = String::new();
@@ -421,7 +422,8 @@ async fn an_interrupted_recovery_is_finished_by_the_next_one() {
 #[tokio::test]
 async fn a_snapshot_restored_elsewhere_has_the_same_hash_and_goes_on_alone() {
     let base = tempfile::tempdir().unwrap();
-    let (from, to) = (base.path().join("from"), base.path().join("to"));
+    let from = base.path().join("from");
+    let to = base.path().join("to");
     let hashes = write(&from).await;
     let snapshot = crate::replication::recover::newest_snapshot(&from).unwrap();
     let (index, hash, cluster) = read_snapshot(&snapshot).unwrap();

@@ -99,7 +99,8 @@ fn files() -> Vec<Command> {
         let root = tree::chunk_id(&n.to_le_bytes(), Position::Whole);
         Manifest { length: n + 1, root, tree: Tree::Chunk }
     };
-    let (container, any) = ("data".to_owned(), Condition::default());
+    let container = "data".to_owned();
+    let any = Condition::default();
     let put = |name: &str, n| BlobAction::Put {
         container: container.clone(),
         blob: name.to_owned(),
@@ -115,7 +116,8 @@ fn files() -> Vec<Command> {
         id: format!("block-{n}"),
         content: manifest(n),
     };
-    let (name, blob) = (container.clone(), "a".to_owned());
+    let name = container.clone();
+    let blob = "a".to_owned();
     let actions = [
         BlobAction::ContainerCreate { name: name.clone(), metadata: Vec::new() },
         BlobAction::ContainerCreate { name: "other".to_owned(), metadata: Vec::new() },
@@ -189,7 +191,8 @@ fn files() -> Vec<Command> {
 
 /// Returns commands that add an array in slices and change some of its tasks. Random histories rarely do that.
 fn arrays() -> Vec<Command> {
-    let (job, condition) = (job_id("array"), Condition::default());
+    let job = job_id("array");
+    let condition = Condition::default();
     let numbers = SteppedRange { first: 10, step: 3, count: 2_500 };
     let named = |number: u32| (job.clone(), task_id(&number.to_string()), condition.clone());
     let terminate = |number| {
@@ -217,7 +220,9 @@ fn arrays() -> Vec<Command> {
 
 /// Returns commands of cluster version 9 that random histories rarely contain.
 fn since_version_9() -> Vec<Command> {
-    let (job, limit, thumbprint) = (job_id("asks"), "licence".to_owned(), "0".repeat(40));
+    let job = job_id("asks");
+    let limit = "licence".to_owned();
+    let thumbprint = "0".repeat(40);
     let expires = Timestamp(u64::MAX);
     let token = |number, name: &str, rights| AccessToken { number, name: name.to_owned(), rights, expires };
     let resources = Resources { cores: 2, memory_mib: 512, ..Resources::default() };
@@ -320,7 +325,8 @@ fn record_history(world: &World, golden: &Path) {
 /// Proposes commands one after the other. None may be refused.
 async fn propose_each(engine: &Engine, commands: Vec<Command>) {
     for command in commands {
-        let (what, answer) = (format!("{command:?}"), engine.propose_command(command).await.unwrap());
+        let what = format!("{command:?}");
+        let answer = engine.propose_command(command).await.unwrap();
         answer.unwrap_or_else(|refusal| panic!("{what}: {refusal}"));
     }
 }

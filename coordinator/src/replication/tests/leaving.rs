@@ -35,7 +35,8 @@ async fn cluster(count: u64) -> Vec<Node> {
         let engine = node.engine.clone();
         let leadership = node.replica.leadership();
         node.replica.keep_membership(CoordinatorRoster { engine, leadership, farewells: None });
-        let (engine, network) = (node.engine.clone(), node.network.clone());
+        let engine = node.engine.clone();
+        let network = node.network.clone();
         tokio::spawn(async move {
             let mut known = BTreeMap::new();
             loop {
@@ -70,7 +71,9 @@ async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     let first = leader(nodes.iter()).await;
     let place = nodes.iter().position(|node| node.id == first).unwrap();
     let others: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
-    let (leads, one, two) = (&nodes[place], others[0], others[1]);
+    let leads = &nodes[place];
+    let one = others[0];
+    let two = others[1];
     let watching = async {
         loop {
             let leaving: BTreeSet<MemberId> =

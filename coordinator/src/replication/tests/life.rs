@@ -62,8 +62,8 @@ async fn commands_that_wait_together_share_a_sync() {
     });
     futures::future::join_all(callers).await;
     let after = running.replica.status();
-    let (syncs, entries) =
-        (after.log.syncs - before.log.syncs, after.applied.unwrap() - before.applied.unwrap());
+    let syncs = after.log.syncs - before.log.syncs;
+    let entries = after.applied.unwrap() - before.applied.unwrap();
     assert!(syncs < 200 && entries < 200, "{syncs} syncs, {entries} entries for 2048 commands");
     assert_eq!(running.shutdown().await.len(), 2_048);
 }

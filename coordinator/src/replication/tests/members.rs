@@ -111,7 +111,8 @@ impl Node {
     }
 
     async fn start_at(id: MemberId, desired: &Desired, time: Arc<dyn Time>) -> Node {
-        let (identity, folder) = (Identity::ephemeral(), tempfile::tempdir().unwrap());
+        let identity = Identity::ephemeral();
+        let folder = tempfile::tempdir().unwrap();
         let (network, runtime) = network(&identity, &"/ip4/127.0.0.1/tcp/0".parse().unwrap()).await;
         let address = network.addresses()[0].clone();
         let me = Member { peer: network.peer().to_string(), addresses: vec![address.to_string()] };
@@ -317,7 +318,8 @@ async fn the_leader_dies_under_load_and_comes_back() {
     let writers: Vec<_> = (0..8)
         .map(|writer| {
             let engine = nodes[writer % 2].engine.clone();
-            let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
             tokio::spawn(async move {
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {

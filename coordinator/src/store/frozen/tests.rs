@@ -95,7 +95,8 @@ fn a_slice_is_bounded_in_rows_and_bytes_and_always_moves_on() {
         write(&mut frozen, &new);
         let gone: Vec<Write> = rows.iter().map(|(key, _)| (key.clone(), None)).collect();
         write(&mut frozen, &gone);
-        let (mut slices, mut found) = (0, Vec::new());
+        let mut slices = 0;
+        let mut found = Vec::new();
         while let Some(slice) = frozen.next_slice(SliceMax { rows: 10, bytes: usize::MAX }).unwrap() {
             slices += 1;
             found.extend(slice.into_iter().map(|(key, value)| (key, Some(value))));

@@ -17,7 +17,8 @@ async fn silent_connections_of_one_address_keep_nobody_else_out() {
     short.handshakes_max = 8;
     // Make the timeout outlast the member's retries, so that no silent handshake times out first.
     short.connect_timeout = 4 * PATIENCE;
-    let (coordinator, worker) = (Network::start(short).await.unwrap(), start().await);
+    let coordinator = Network::start(short).await.unwrap();
+    let worker = start().await;
     introduce(&[(&coordinator, Role::Coordinator), (&worker, Role::Worker)]);
     echo(&coordinator, Protocol::Session);
 

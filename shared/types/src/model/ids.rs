@@ -69,7 +69,8 @@ fn lower_eight(text: u64) -> u64 {
 
 /// Orders names without regard to case. They are keys of every index, so eight bytes are compared at once.
 pub fn compare_names(mine: &[u8], theirs: &[u8]) -> std::cmp::Ordering {
-    let (mut mine, mut theirs) = (mine, theirs);
+    let mut mine = mine;
+    let mut theirs = theirs;
     while let (Some((some, my_rest)), Some((others, their_rest))) =
         (mine.split_first_chunk(), theirs.split_first_chunk())
     {

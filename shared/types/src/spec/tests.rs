@@ -104,7 +104,8 @@ pub fn full_pool() -> PoolSpec {
 }
 
 pub fn full_job() -> JobSpec {
-    let (span, spec) = (Span::from_secs(1), TaskSpec { container: Some(container()), ..plain_task() });
+    let span = Span::from_secs(1);
+    let spec = TaskSpec { container: Some(container()), ..plain_task() };
     let manager = ManagerTask {
         spec: TaskSpec { multi_instance: None, ..full_task() },
         slots: 2,
@@ -147,7 +148,8 @@ pub fn full_job() -> JobSpec {
 }
 
 pub fn full_schedule() -> ScheduleSpec {
-    let (time, span) = (Some(Timestamp(1)), Some(Span::from_secs(60)));
+    let time = Some(Timestamp(1));
+    let span = Some(Span::from_secs(60));
     let recurrence = Recurrence { not_before: time, not_after: time, start_window: span, interval: span };
     let plain = ScheduleSpec::new(ScheduleId::new("s").unwrap(), recurrence, full_job());
     ScheduleSpec { display_name: Some("S".into()), metadata: metadata(), ..plain }

@@ -42,7 +42,9 @@ fn number(text: &str) -> Option<u64> {
 
 /// Parses a duration such as `1h30m`, whose units must be in descending order.
 fn of_units(text: &str) -> Option<u64> {
-    let (mut rest, mut last, mut sum) = (text, u64::MAX, 0_u64);
+    let mut rest = text;
+    let mut last = u64::MAX;
+    let mut sum = 0_u64;
     while !rest.is_empty() || last == u64::MAX {
         let end = rest.find(|c: char| !c.is_ascii_digit())?;
         let factor = match rest.as_bytes()[end] {

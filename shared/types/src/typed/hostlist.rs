@@ -11,7 +11,8 @@ const NAME_MAX: usize = 253;
 /// Expands a list to all its names; `None` if the list is invalid or names too many hosts.
 pub fn expand(list: &str) -> Option<Vec<String>> {
     let mut hosts = Vec::new();
-    let (mut begin, mut depth) = (0, 0_u32);
+    let mut begin = 0;
+    let mut depth = 0_u32;
     for (at, letter) in list.char_indices().chain([(list.len(), ',')]) {
         match letter {
             '[' => depth += 1,
@@ -41,7 +42,8 @@ fn of_one(name: &str, hosts: &mut Vec<String>) -> Option<()> {
     for range in ranges.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let width = first.len();
-        let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+        let first: u64 = first.parse().ok()?;
+        let last: u64 = last.parse().ok()?;
         if last.checked_sub(first)? >= HOSTS_MAX as u64 || width > DIGITS_MAX {
             return None;
         }
@@ -111,7 +113,8 @@ mod tests {
         assert_eq!(expand("r[1-2]n[1-2]").unwrap(), ["r1n1", "r1n2", "r2n1", "r2n2"]);
         assert_eq!(expand(""), Some(vec![]));
         assert_eq!(fold(&expand("n3 n1,n2").unwrap()), "n[3,1-2]");
-        let (deep, wide) = ("[1]".repeat(40_000), format!("n[{}1]", "0".repeat(70_000)));
+        let deep = "[1]".repeat(40_000);
+        let wide = format!("n[{}1]", "0".repeat(70_000));
         for wrong in ["n[1-", "n]", "n[a]", "n[3-1]", "n[0-99999999]", &deep, &wide] {
             assert_eq!(expand(wrong), None, "{wrong}");
         }

@@ -9,7 +9,8 @@ pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
     if let Some(plain) = text.strip_prefix("\\\\") {
         return plain.to_owned();
     }
-    let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
+    let mut filled = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(at) = rest.find('%') {
         filled.push_str(&rest[..at]);
         let after = &rest[at + 1..];

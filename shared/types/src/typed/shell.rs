@@ -53,7 +53,8 @@ pub fn needs_shell(command: &str) -> bool {
     if program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains(['/', '\'', '"'])) {
         return true;
     }
-    let (mut quote, mut before) = (None, ' ');
+    let mut quote = None;
+    let mut before = ' ';
     let mut letters = command.chars().peekable();
     while let Some(letter) = letters.next() {
         match (quote, letter) {

@@ -205,7 +205,8 @@ impl TaskChunk {
     }
 
     fn join(self, parts: Vec<Part>, grants: Vec<Grant>) -> today::LeaderMessage {
-        let (mut parts, mut grants) = (parts.into_iter(), grants.into_iter());
+        let mut parts = parts.into_iter();
+        let mut grants = grants.into_iter();
         let join = |task: TaskLaunch| {
             task.join(parts.next().unwrap_or(Part::Whole), grants.next().unwrap_or_default())
         };

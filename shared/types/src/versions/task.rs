@@ -204,7 +204,8 @@ fn with_container(files: Vec<model::ResourceFile>, container: Option<Box<Contain
 
 fn without_container(files: Vec<ResourceFile>) -> (Vec<model::ResourceFile>, Option<Box<Container>>) {
     use model::ResourceSource as Today;
-    let (mut real, mut found) = (Vec::with_capacity(files.len()), None);
+    let mut real = Vec::with_capacity(files.len());
+    let mut found = None;
     for ResourceFile { source, file_path, file_mode } in files {
         let source = match source {
             ResourceSource::HttpUrl(url) => Today::HttpUrl(url),

@@ -83,7 +83,8 @@ impl Worker {
         };
         self.download.from = Some(from);
         self.download.pulls += 1;
-        let (host, worker) = (bench.host.number, bench.host.workers);
+        let host = bench.host.number;
+        let worker = bench.host.workers;
         let coming = bench.world.links.pull(bench.world.queue.now_ms(), host, worker, from);
         bench.world.pieces(coming);
         bench.in_ms(LOOK_EVERY_MS, Timer::LookAtSource(self.download.pulls));
@@ -116,7 +117,8 @@ impl Worker {
 
     /// Handles an arrived piece of the file.
     pub(super) fn piece(&mut self, bench: &mut WorkerEnvironment, token: u64) {
-        let (now_ms, host) = (bench.world.queue.now_ms(), bench.host.number);
+        let now_ms = bench.world.queue.now_ms();
+        let host = bench.host.number;
         let Some((from, coming)) = bench.world.links.came(now_ms, host, token) else { return };
         match from {
             Machine::Coordinator(_) => bench.world.counts.mib_from_coordinators += 1,

@@ -66,7 +66,8 @@ async fn blobs(container: &BlobContainerClient) -> Outcome {
 
 async fn blocks(container: &BlobContainerClient) -> Outcome {
     let blob = container.blob_client("staged");
-    let (staged, ids) = (blob.block_blob_client(), [b"1", b"2", b"3"]);
+    let staged = blob.block_blob_client();
+    let ids = [b"1", b"2", b"3"];
     for id in ids {
         staged.stage_block(id, 100_000, RequestContent::from(vec![id[0]; 100_000]), None).await?;
     }

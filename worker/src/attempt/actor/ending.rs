@@ -23,7 +23,8 @@ impl AttemptActor {
         }
         let outcome = self.look_at_setup(outcome);
         let outcome = self.over_memory_elsewhere(&outcome).unwrap_or(outcome);
-        let (closing, epilog) = (self.close_slurm_job(&outcome), self.epilog());
+        let closing = self.close_slurm_job(&outcome);
+        let epilog = self.epilog();
         self.following.take().into_iter().for_each(|following| _ = ctx.cancel_future(following));
         let saving = self.save_result(&outcome);
         if closing.is_none() && saving.is_none() && epilog.is_none() {
@@ -54,8 +55,8 @@ impl AttemptActor {
     /// Distinguishes a failed setup from an exit of the task's program, and records the folder in which the program ran.
     fn look_at_setup(&self, outcome: AttemptOutcome) -> AttemptOutcome {
         let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
-        let (known, folder) =
-            (&self.host.known_folders, self.process().and_then(|process| process.folder.as_deref()));
+        let known = &self.host.known_folders;
+        let folder = self.process().and_then(|process| process.folder.as_deref());
         let lack = match self.failed_step {
             None => {
                 folder.into_iter().filter(|_| self.mounted().is_none()).for_each(|folder| known.add(folder));

@@ -41,7 +41,9 @@ impl AttemptActor {
     /// Reserves the cores and GPUs that `find` chooses. The main command of a multi-node task shares its subtask's reservation.
     pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, Holder, &TaskLaunch) -> Option<Seat>) {
         let AttemptSubject::Task(work) = &self.subject else { return };
-        let (machine, node, launch) = (&self.host.machine, self.node.grant.node, &work.launch);
+        let machine = &self.host.machine;
+        let node = self.node.grant.node;
+        let launch = &work.launch;
         self.seat = match launch.part {
             Part::Application if !launch.grant.resources.is_nothing() => {
                 machine.shared_seat(node, work.owner())

@@ -72,7 +72,8 @@ impl AttemptActor {
         &self,
         outcome: &AttemptOutcome,
     ) -> Option<impl Future<Output = Others> + use<>> {
-        let ((order, task), now) = (self.order()?, self.host.clock.now());
+        let (order, task) = self.order()?;
+        let now = self.host.clock.now();
         let end = RunEnd {
             job: order.id(task),
             host: &self.host.name,
@@ -91,7 +92,8 @@ impl AttemptActor {
             return None;
         }
         let line = end.line().zip(self.written_output().and_then(|to| to.stderr)).zip(self.user.clone().ok());
-        let (root, log) = (self.node.layout.root.clone(), directory.join(steps::LOG));
+        let root = self.node.layout.root.clone();
+        let log = directory.join(steps::LOG);
         let work = tokio::task::spawn_blocking(move || {
             if let Some(((line, path), user)) = line
                 && let Err(error) = output::append(&path, user.as_ref(), &line)

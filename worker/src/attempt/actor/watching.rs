@@ -48,7 +48,8 @@ impl AttemptActor {
     /// Starts reading the attempt's terminal, if it has one.
     pub(super) fn watch_terminal(&self) {
         if self.terminal().is_some() {
-            let (keeper, key) = (self.host.keeper.clone(), self.key());
+            let keeper = self.host.keeper.clone();
+            let key = self.key();
             let signal = move |signal| {
                 // Ignore a lost keeper connection: the worker's actors then restart and install a new callback.
                 let _ = keeper.send(Request::Signal { key: key.clone(), signal });

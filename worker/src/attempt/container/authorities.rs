@@ -97,7 +97,8 @@ pub fn before(
         let found = take(&mut run_options.to_vec(), &[name], |_| true);
         found.last().map(|value| format!("{name}={value}")).unwrap_or_default()
     };
-    let (tls, platform) = (option("--tls-verify"), option("--platform"));
+    let tls = option("--tls-verify");
+    let platform = option("--platform");
     let names = trust::variables(authorities.known).map(|(name, _)| name).join(" ");
     let mut call = call.into_iter();
     let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), LOOK.to_owned()];

@@ -95,7 +95,8 @@ pub const GPU: &str = "nvidia.com/gpu=";
 
 /// Removes the options in `names` whose value satisfies `is_wanted`.
 pub fn take(options: &mut Vec<String>, names: &[&str], is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
-    let (mut taken, mut others) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut others = Vec::new();
     let mut words = std::mem::take(options).into_iter().peekable();
     while let Some(word) = words.next() {
         let joined = word.split_once('=').filter(|(name, value)| names.contains(name) && is_wanted(value));
@@ -146,7 +147,8 @@ fn cards(asked: &str) -> Option<Vec<String>> {
         "all" | "-1" => Some(vec!["all".to_owned()]),
         count => Some((0..count.parse::<u8>().ok()?).map(|card| card.to_string()).collect()),
     };
-    let (mut names, mut setting) = (Vec::new(), "count");
+    let mut names = Vec::new();
+    let mut setting = "count";
     for part in asked.split(',') {
         let value = match part.split_once('=') {
             Some((name, value)) => {

@@ -174,8 +174,8 @@ fn a_warning_comes_once_before_each_end() {
 #[test]
 fn a_preemptible_task_is_warned_before_it_is_requeued() {
     let warned = Plan { warn_before_ms: Some(300), warns_of_requeue: true, uploads: vec![], ..plan() };
-    let (requeue, end) =
-        (|| Input::Kill(KillReason::Requeued), |grace_ms| vec![Effect::EndProcess { grace_ms }]);
+    let requeue = || Input::Kill(KillReason::Requeued);
+    let end = |grace_ms| vec![Effect::EndProcess { grace_ms }];
     check_running(
         warned.clone(),
         &[

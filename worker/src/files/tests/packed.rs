@@ -91,7 +91,8 @@ fn small_tasks_are_packed_and_served_as_before() {
 
 #[test]
 fn deleting_has_the_same_effect_on_packed_tasks_and_outlasts_a_restart() {
-    let (loose, mut packed) = (tree_with_a_job(), tree_with_a_job());
+    let loose = tree_with_a_job();
+    let mut packed = tree_with_a_job();
     packed.pack();
     for (path, recursive) in [
         ("5/stdout.txt", false),
@@ -204,7 +205,8 @@ fn small_jobs_of_slurm_share_packs_and_are_served_and_deleted_as_before() {
     let contents = |tree: &Tree| {
         Vec::from_iter(tree.served_below("workitems").into_iter().map(|(entry, text)| (entry.name, text)))
     };
-    let (loose, mut packed) = (tree_with_small_jobs(32), tree_with_small_jobs(40));
+    let loose = tree_with_small_jobs(32);
+    let mut packed = tree_with_small_jobs(40);
     assert_eq!((on_disk(&loose), on_disk(&packed)), (40, 2));
     assert_eq!(contents(&packed), contents(&loose));
     for (path, recursive) in [

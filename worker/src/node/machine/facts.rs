@@ -78,7 +78,8 @@ impl NodeMachine {
 
     /// Sends the batched attempt details that are due. Call it after sending the start and end reports.
     pub(super) fn tell_gathered(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let (node, gathered) = (self.grant.node, &mut self.gathered);
+        let node = self.grant.node;
+        let gathered = &mut self.gathered;
         if self.pending.is_empty() && !gathered.failures.is_empty() {
             let attempts = std::mem::take(&mut gathered.failures);
             effects.push(Effect::Tell(HostMessage::Facts { node, attempts }));

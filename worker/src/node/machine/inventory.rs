@@ -87,7 +87,8 @@ impl NodeMachine {
 impl Retention {
     /// Returns the tasks that own the next `max` directories after `after`, and the last of those directories.
     fn page(&self, after: Option<&DirectoryName>, max: usize) -> (Vec<TaskKey>, Option<DirectoryName>) {
-        let (mut tasks, mut last) = (Vec::new(), None);
+        let mut tasks = Vec::new();
+        let mut last = None;
         for (place, task) in self.after(after).take(max) {
             tasks.push(task);
             last = Some(place);

@@ -130,8 +130,8 @@ impl Server {
         ]);
         let own =
             [Info::text("srvr.tmpdir", &folder), Info::text("hname", &world.hosts[world.own_part as usize])];
-        let (job, ranks) =
-            (describe(world, &folder), c_int::try_from(world.ranks_of(world.own_part).count())?);
+        let job = describe(world, &folder);
+        let ranks = c_int::try_from(world.ranks_of(world.own_part).count())?;
         // SAFETY: the functions have these types in every version, and the arrays outlive the calls.
         unsafe {
             let status =
@@ -149,7 +149,9 @@ impl Server {
     pub fn admit(&self, rank: u32) -> anyhow::Result<Vec<(String, String)>> {
         type Register = unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
         type SetUp = unsafe extern "C" fn(&Process, &mut *const *const c_char) -> Status;
-        let (process, mut next, mut all) = (Process { namespace: self.namespace, rank }, null(), Vec::new());
+        let process = Process { namespace: self.namespace, rank };
+        let mut next = null();
+        let mut all = Vec::new();
         // SAFETY: as in `start`. The library returns an array of strings that ends with null.
         unsafe {
             let register = self.library.get::<Register>(b"PMIx_server_register_client")?;

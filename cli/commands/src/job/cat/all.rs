@@ -27,7 +27,8 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
         );
     }
     let fetched = stream::iter(&rows).map(|row| async move { (row, short_output(client, cat, row).await) });
-    let (mut fetched, mut missing) = (fetched.buffered(AHEAD), 0);
+    let mut fetched = fetched.buffered(AHEAD);
+    let mut missing = 0;
     while let Some((row, short)) = fetched.next().await {
         let tag = cat.tag.then(|| one_line(row.input_or_id()));
         let mut out = Tagged { tag, is_mid_line: false, out: BufWriter::new(io::stdout()) };
@@ -42,7 +43,8 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
         }
         missing += 1;
         if missing <= EXPLAINED_MAX {
-            let (task, why) = (format!("task {}", row.id), refused::text(&error));
+            let task = format!("task {}", row.id);
+            let why = refused::text(&error);
             // Some errors name the task themselves.
             if why.starts_with(&format!("{task} ")) {
                 eprintln!("lote: {why}");

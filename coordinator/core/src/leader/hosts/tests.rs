@@ -43,7 +43,8 @@ impl Rig {
     }
 
     fn welcome(&mut self, session: u64, plan: &Reconciliation) -> Vec<Effect> {
-        let (nodes, attempts) = (plan.nodes.clone(), plan.attempts());
+        let nodes = plan.nodes.clone();
+        let attempts = plan.attempts();
         let welcomed =
             WelcomedHost { host: self.host, session, boot: BootId(1), lease_ms: LEASE_MS, nodes, attempts };
         self.hosts.on_welcomed(self.now(), &self.w.cluster, welcomed)

@@ -412,7 +412,8 @@ fn an_idle_node_gives_way_before_one_that_runs_on_another_host() {
     rig.w.job("j", "p");
     let task = rig.w.task("j", "t");
     let on = |rig: &Rig, host| rig.w.cluster.nodes_on_host(host).next().unwrap().key;
-    let (busy, idle) = (on(&rig, hosts[0]), on(&rig, hosts[1]));
+    let busy = on(&rig, hosts[0]);
+    let idle = on(&rig, hosts[1]);
     rig.w.run(busy, task);
     add_dedicated(&mut rig, "d", 1, "standard_a1_v2");
     assert_eq!(rig.w.record(task).state(), TaskState::Running);
@@ -428,7 +429,8 @@ fn preempted_nodes_go_first_and_with_their_pool() {
         (counts.total(false), counts.of(false, NodeState::Preempted))
     };
     assert_eq!(counts(&rig), (4, 2));
-    let (pool, condition) = (pool_id("p"), Condition::default());
+    let pool = pool_id("p");
+    let condition = Condition::default();
     rig.w.ok(Action::PoolResize {
         pool: pool.clone(),
         condition: condition.clone(),
@@ -511,7 +513,8 @@ fn a_pool_of_machines_follows_them_and_takes_no_room() {
     let main = rig.w.pool_key("main");
     let hosts = |rig: &Rig| rig.w.cluster.nodes_of(main, None).map(|node| node.host).collect::<Vec<_>>();
     assert_eq!((rig.current(true), hosts(&rig).len()), (4, 1), "the first pool fills the machine");
-    let (b, c) = (rig.w.host("b", 2), rig.w.host("c", 2));
+    let b = rig.w.host("b", 2);
+    let c = rig.w.host("c", 2);
     rig.settle();
     assert_eq!(hosts(&rig)[1..], [b, c]);
     rig.w.ok(Action::HostDrain { peer: "peer-b".to_owned(), forced: false });

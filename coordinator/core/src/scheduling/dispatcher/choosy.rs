@@ -160,10 +160,12 @@ mod tests {
         assert!(rig.dispatcher.wants_room(), "a reservation changes with time");
         assert_eq!(rig.plan(), []);
         // A task whose memory request has grown reserves the large machine, and the others keep using the small one.
-        let (first, second) = (tasks[0], tasks[1]);
+        let first = tasks[0];
+        let second = tasks[1];
         for (task, used_mib) in [(first, 2_500), (second, 0)] {
             let record = rig.w.record(task);
-            let (node, attempt) = (record.held_by().unwrap(), record.attempt_ref());
+            let node = record.held_by().unwrap();
+            let attempt = record.attempt_ref();
             let outcome = match used_mib {
                 0 => exited(0),
                 _ => AttemptOutcome::OverMemory { exit_code: 137, used_mib, limit_mib: 2_000 },

@@ -122,7 +122,8 @@ mod tests {
         rig.step();
         assert!(rig.running(manager) && rig.running(worker));
         // A task of another job with the same priority takes the slot that the manager frees.
-        let (node, attempt) = (rig.w.record(manager).held_by().unwrap(), rig.w.record(manager).attempt_ref());
+        let node = rig.w.record(manager).held_by().unwrap();
+        let attempt = rig.w.record(manager).attempt_ref();
         rig.w.exit(node, attempt, 1);
         rig.w.job("other", "p");
         let other = rig.w.task("other", "other");

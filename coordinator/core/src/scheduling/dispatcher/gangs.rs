@@ -191,7 +191,8 @@ impl Dispatcher {
             });
         }
         let Some(NodeReservation { task, nodes, .. }) = &self.gangs.gathering else { return };
-        let (task, nodes): (TaskKey, Vec<NodeKey>) = (*task, nodes.iter().copied().collect());
+        let task: TaskKey = *task;
+        let nodes: Vec<NodeKey> = nodes.iter().copied().collect();
         let in_flight = nodes.iter().any(|node| self.slots_to_node.contains_key(node));
         if !in_flight && cluster.gang_nodes(task, nodes.iter().copied()).count() == nodes.len() {
             self.gangs.gathering = None;

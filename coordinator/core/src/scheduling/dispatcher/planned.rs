@@ -24,7 +24,8 @@ impl Dispatcher {
             .iter()
             .map(|(task, flight)| (*task, std::slice::from_ref(&flight.node), flight.slots));
         let gangs = self.gangs.flights.iter().map(|(task, nodes)| (*task, nodes.as_slice(), 1));
-        let (mut proposed, mut slots_proposed) = (Vec::new(), BTreeMap::<NodeKey, u32>::new());
+        let mut proposed = Vec::new();
+        let mut slots_proposed = BTreeMap::<NodeKey, u32>::new();
         for (task, nodes, slots) in singles.chain(gangs).filter(|(task, ..)| is_unapplied(task)) {
             nodes.iter().for_each(|node| *slots_proposed.entry(*node).or_default() += u32::from(slots));
             proposed.push((task, nodes));

@@ -84,7 +84,8 @@ impl Rig {
 
     pub fn finish(&mut self, task: TaskKey) {
         let record = self.w.record(task);
-        let (node, attempt) = (record.held_by().expect("a run"), record.attempt_ref());
+        let node = record.held_by().expect("a run");
+        let attempt = record.attempt_ref();
         self.w.exit(node, attempt, 0);
         self.dispatcher.on_node_changed(node);
     }
@@ -216,7 +217,8 @@ fn managers_go_by_the_fill_type_too() {
     for (fill, expected) in [(FillType::Spread, 1), (FillType::Pack, 0)] {
         let mut rig = Rig::new(2, 4, |spec| spec.fill_type = fill);
         rig.w.job("j", "p");
-        let (nodes, task) = (rig.w.nodes("p"), rig.w.task("j", "a"));
+        let nodes = rig.w.nodes("p");
+        let task = rig.w.task("j", "a");
         rig.w.run(nodes[0], task);
         let spec = Box::new(job_spec("managed", "p"));
         rig.w.ok(Action::JobAdd { spec: Box::new(JobSpec { manager: Some(Box::new(manager())), ..*spec }) });
@@ -334,7 +336,8 @@ fn nobody_is_put_back_who_did_not_agree_or_is_not_of_lower_priority() {
         rig.w.task("high", "urgent");
         rig.w.pass_ms(60_000);
         assert_eq!(rig.plan(), []);
-        let (node, attempt) = (rig.w.nodes("p")[0], rig.w.record(a).attempt_ref());
+        let node = rig.w.nodes("p")[0];
+        let attempt = rig.w.record(a).attempt_ref();
         rig.w.ok(Action::Preempt { node, priority: 100, attempts: vec![attempt] });
         assert_eq!(rig.w.record(a).ending, None, "nor if somebody asks for it");
     }

@@ -327,7 +327,8 @@ mod tests {
         rig.w.job_of("anna", "a2", 1, NOTHING);
         rig.w.job_of("ben", "b", 1, NOTHING);
         let patch = lote_types::spec::JobPatch { priority: Some(1), ..Default::default() };
-        let (job, condition) = (rig.w.job_record("a2").id.clone(), Default::default());
+        let job = rig.w.job_record("a2").id.clone();
+        let condition = Default::default();
         rig.w.ok(Action::JobPatch { job, condition, patch: Box::new(patch) });
         let told = explain_turn(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, None).unwrap();
         assert_eq!(told, "anna used 1 core hour lately, ben 0: anna is first in the queue");

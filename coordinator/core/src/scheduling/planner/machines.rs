@@ -106,7 +106,8 @@ impl<'a> Machines<'a> {
         let mut all = Machines::default();
         let mut by_host = BTreeMap::new();
         for view in pools {
-            let (first, mut open) = (all.sites.len(), Vec::new());
+            let first = all.sites.len();
+            let mut open = Vec::new();
             let of_machines = view.pool.spec.follows_machines;
             for node in view.planned_nodes() {
                 let free_slots = match local.filter(|local| local.pool == view.pool.key) {
@@ -286,7 +287,8 @@ impl<'a> Machines<'a> {
         if !has_slots || !self.has_resources(view, site, task, held) {
             return None;
         }
-        let (claim, spec) = (task.claim(node), &view.pool.spec);
+        let claim = task.claim(node);
+        let spec = &view.pool.spec;
         let left = self.free(site).minus(&claim);
         let wastes_gpu_machine = spec.follows_machines && claim.gpus == 0 && node.has.gpus > 0;
         let for_gpus =

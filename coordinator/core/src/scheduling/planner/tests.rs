@@ -99,7 +99,8 @@ fn without_limits_a_sweep_uses_the_gpus_that_a_large_job_waits_for() {
     lab.submit("sweep", Ask::of("carl", size(1, 1)).tasks(3_000));
     assert_eq!(lab.starts("sweep").len(), 1, "until a task has ended, its estimate is a guess");
     lab.pass(362);
-    let (large, sweep) = (lab.starts("large"), lab.starts("sweep"));
+    let large = lab.starts("large");
+    let sweep = lab.starts("sweep");
     assert!(matches!(large[..], [600..=602]), "{large:?}");
     let busy_minutes = sweep.iter().filter(|start| **start < 600).count();
     assert!(busy_minutes * 100 >= 7 * 360 * 80, "{busy_minutes}");
@@ -295,7 +296,8 @@ fn only_what_ends_before_a_drain_starts_on_the_machine() {
 #[test]
 fn a_pool_gives_new_jobs_its_time_limit_and_memory() {
     let mut lab = Lab::new(&[size(8, 0)]);
-    let (default_time_s, max_time_s) = (Some(Some(600)), Some(Some(3_600)));
+    let default_time_s = Some(Some(600));
+    let max_time_s = Some(Some(3_600));
     lab.rules(PoolRulesPatch {
         default_time_s,
         max_time_s,

@@ -85,7 +85,8 @@ pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
 impl Cluster {
     pub(in crate::state) fn change_access(&mut self, step: &mut Step, change: &AccessChange) -> Reply {
         let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
-        let (account, now) = (step.account, step.now);
+        let account = step.account;
+        let now = step.now;
         let known = self.account_mut(account)?;
         let tokens = &mut known.tokens;
         match change {

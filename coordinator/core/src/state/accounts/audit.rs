@@ -87,7 +87,9 @@ impl Action {
 
 impl Cluster {
     pub(in crate::state) fn note_deed(&mut self, step: &mut Step, deed: &AuditedChange) {
-        let (account, now, aged) = (step.account, step.now, self.age_clock());
+        let account = step.account;
+        let now = step.now;
+        let aged = self.age_clock();
         let log = &mut self.audit;
         if let (Some(latest), Some((number, last))) = (&mut log.latest, log.rows.back_mut())
             && latest.account == account

@@ -45,7 +45,8 @@ impl Cluster {
         step: &mut Step,
         change: &CertificateChange,
     ) -> Reply {
-        let (account, now) = (step.account, step.now);
+        let account = step.account;
+        let now = step.now;
         let (CertificateChange::Add { thumbprint, .. }
         | CertificateChange::Delete { thumbprint }
         | CertificateChange::Keep { thumbprint }) = change;

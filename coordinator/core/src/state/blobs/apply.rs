@@ -309,7 +309,8 @@ impl Space {
     ) -> Reply {
         let (container_key, container) = self.container_mut(container_name)?;
         let old = container.blobs.get(name);
-        let (old_key, created) = (old.map(|old| old.key), old.map_or(now, |old| old.created));
+        let old_key = old.map(|old| old.key);
+        let created = old.map_or(now, |old| old.created);
         let old_version = old.map(|old| old.version);
         let had_extras = old.is_some_and(|old| !old.extras.is_empty());
         // An active lease survives its holder's write. Any other write clears the lease.

@@ -111,7 +111,8 @@ impl Page {
             return Some(ManifestCursor { account: from.account, stage: from.stage, key, after });
         }
         self.left -= 1;
-        let (container, staged_for) = (Arc::from(names.0), names.1.map(Arc::from));
+        let container = Arc::from(names.0);
+        let staged_for = names.1.map(Arc::from);
         let account = from.account.unwrap_or_default();
         let bound = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         for (name, record) in records.range::<str, _>((bound, Bound::Unbounded)) {
@@ -124,7 +125,8 @@ impl Page {
             let blob = staged_for.clone().unwrap_or_else(|| Arc::from(&**name));
             let contents = contents(record).into_iter().flatten();
             self.found.extend(contents.map(|content| {
-                let (container, blob) = (Arc::clone(&container), Arc::clone(&blob));
+                let container = Arc::clone(&container);
+                let blob = Arc::clone(&blob);
                 Referred { content, account, container, blob, copies }
             }));
             after = Some(name.clone());

@@ -295,7 +295,8 @@ impl BlobRow {
 
 impl BlockSet {
     pub(super) fn row(&self, dead: bool) -> SetRow {
-        let (container, blob) = (self.container, self.blob.clone());
+        let container = self.container;
+        let blob = self.blob.clone();
         SetRow { container, blob, generation: self.generation, last: self.last, dead }
     }
 }

@@ -312,7 +312,8 @@ fn any_action() -> impl Strategy<Value = BlobAction> {
         1 => Just(Condition { if_match: Some(vec!["0x5".into()]), ..Condition::default() }),
     ];
     (container, blob, id, condition, 0..21_u8, 0..40_u64).prop_map(|(c, b, id, condition, kind, n)| {
-        let (container, blob) = (c.to_owned(), b.to_owned());
+        let container = c.to_owned();
+        let blob = b.to_owned();
         match kind {
             0 | 1 => create(c),
             2 => BlobAction::ContainerDelete { name: container, condition },
@@ -516,7 +517,8 @@ fn rows_have_these_bytes() {
 fn actions_have_these_bytes() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let condition = Condition { if_match: Some(vec!["0x1".into()]), ..Condition::default() };
-    let (container, blob) = ("c".to_owned(), "b".to_owned());
+    let container = "c".to_owned();
+    let blob = "b".to_owned();
     let actions = [
         create("c"),
         drop_container("c"),
@@ -594,7 +596,9 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
     rig.blobs.for_each_manifest(|manifest| all.push(*manifest));
     assert_eq!(all.len(), 3 * 14);
     for size in 2..60 {
-        let (mut found, mut place, mut pages) = (Vec::new(), ManifestCursor::default(), 0);
+        let mut found = Vec::new();
+        let mut place = ManifestCursor::default();
+        let mut pages = 0;
         loop {
             let (page, next) = rig.blobs.manifests(&place, size);
             assert!(page.len() <= 2 * size);

@@ -58,7 +58,9 @@ mod tests {
     fn a_plain_job_allocates_no_rare_index() {
         let mut w = World::new();
         w.pool("p", 1, 1);
-        let (key, task, node) = (w.job("j", "p"), w.task("j", "t"), w.nodes("p")[0]);
+        let key = w.job("j", "p");
+        let task = w.task("j", "t");
+        let node = w.nodes("p")[0];
         let attempt = w.run(node, task);
         w.exit(node, attempt, 0);
         w.terminate("j").unwrap();

@@ -15,7 +15,9 @@ pub(super) fn check(
     let Some(seen) = completed else { return Ok(()) };
     let kept = task.place == seen.place && task.state_changed == seen.state_changed;
     ensure(kept || task.version != seen.version, || {
-        let (key, was, is) = (task.key, seen.place, task.place);
+        let key = task.key;
+        let was = seen.place;
+        let is = task.place;
         format!("task {key} was {was:?} and is {is:?} without having been reactivated")
     })
 }

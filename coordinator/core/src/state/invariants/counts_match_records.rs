@@ -148,7 +148,8 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
         }
     }
     for (key, job) in &cluster.jobs {
-        let (chores, open) = ((*job.chores).clone(), (*job.open_chores).clone());
+        let chores = (*job.chores).clone();
+        let open = (*job.open_chores).clone();
         let found = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
         let expected = of_jobs.remove(key).unwrap_or_default();
         ensure(found == expected, || format!("job {key} has {found:?}, its chores give {expected:?}"))?;
@@ -199,7 +200,8 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
 fn check_followers(cluster: &Cluster) -> Result<(), String> {
     let mut expected = Followers::default();
     cluster.all_jobs().for_each(|job| expected.enter(job));
-    let (found, expected) = (&cluster.followers, &expected);
+    let found = &cluster.followers;
+    let expected = &expected;
     ensure(found == expected, || format!("{found:?} wait, by their records {expected:?}"))
 }
 

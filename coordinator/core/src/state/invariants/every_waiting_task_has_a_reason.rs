@@ -19,7 +19,8 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     queued.sort_unstable();
     let mut queued = queued.into_iter().peekable();
     for task in tasks {
-        let (key, state) = (&task.key, task.place.state());
+        let key = &task.key;
+        let state = task.place.state();
         while queued.next_if(|queued| queued < key).is_some() {}
         // A queued task waits for nodes. Skip its exact reason, which is expensive to compute.
         if task.place == TaskPlace::Ready && queued.peek() == Some(key) {

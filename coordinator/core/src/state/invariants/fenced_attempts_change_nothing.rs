@@ -15,7 +15,8 @@ pub(super) fn check(
     task: &TaskRecord,
 ) -> Result<(), String> {
     let Some(seen) = seen else { return Ok(()) };
-    let (key, attempt) = (task.key, task.attempt);
+    let key = task.key;
+    let attempt = task.attempt;
     ensure(attempt >= seen.attempt, || {
         format!("task {key} went back from attempt {} to {attempt}", seen.attempt)
     })?;

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
     for (key, gang) in &cluster.gangs {
         let task = cluster.task(*key).ok_or_else(|| format!("task {key} has nodes and is not there"))?;
-        let (key, instances) = (*key, gang.record.instances);
+        let key = *key;
+        let instances = gang.record.instances;
         let subtasks: Vec<&SubtaskRecord> = cluster.subtasks_of(key).collect();
         for subtask in &subtasks {
             ensure(!subtask.is_open() || subtask.attempt == task.attempt, || {

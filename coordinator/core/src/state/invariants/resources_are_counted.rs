@@ -5,9 +5,11 @@ use super::super::cluster::Cluster;
 use super::{PreviousState, ensure};
 
 pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), String> {
-    let (found, expected) = (&cluster.supplies.taken, cluster.taken_by_records());
+    let found = &cluster.supplies.taken;
+    let expected = cluster.taken_by_records();
     ensure(*found == expected, || format!("{found:?} is taken, by the tasks {expected:?}"))?;
-    let (found_by_people, expected) = (cluster.held_by_people(), cluster.held_by_records());
+    let found_by_people = cluster.held_by_people();
+    let expected = cluster.held_by_records();
     ensure(found_by_people == expected, || {
         format!("people have {found_by_people:?}, by the tasks {expected:?}")
     })?;

@@ -29,7 +29,8 @@ pub(super) fn check_task(
     if cluster.clock_offset_ms() != 0 {
         return Ok(());
     }
-    let (now, key) = (cluster.clock(), task.key);
+    let now = cluster.clock();
+    let key = task.key;
     let known = [Some(task.created), Some(task.state_changed), task.started, task.ended, task.last_requeue];
     for time in known.into_iter().flatten() {
         ensure(time <= now, || format!("task {key} knows {time}, the clock says {now}"))?;

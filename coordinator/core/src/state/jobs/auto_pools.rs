@@ -131,7 +131,8 @@ impl Cluster {
 
     /// Whether the schedule's next job, or another of its unfinished jobs, uses this job's pool.
     fn is_needed(&self, job: &Job) -> bool {
-        let (record, schedules) = (&job.record, &self.schedules);
+        let record = &job.record;
+        let schedules = &self.schedules;
         let schedule = self.schedule_of(record.account, &record.id).and_then(|key| schedules.get(&key));
         schedule.is_some_and(|schedule| {
             let others = schedule.jobs.iter().filter(|other| **other != record.key);

@@ -75,7 +75,8 @@ impl Cluster {
         let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
         array.first_number = 0;
-        let (counted, span) = (self.element_numbers.counted, array.span());
+        let counted = self.element_numbers.counted;
+        let span = array.span();
         if span > ARRAY_MAX.into() {
             return;
         }

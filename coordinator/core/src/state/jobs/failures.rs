@@ -228,7 +228,8 @@ impl Cluster {
     /// Checks the failure index and counts against the task records.
     pub(in crate::state) fn check_failures(&self) -> Result<(), String> {
         for (key, job) in &self.jobs {
-            let (listed, counted) = (job.failed.len() as u64, job.record.counts.failed);
+            let listed = job.failed.len() as u64;
+            let counted = job.record.counts.failed;
             if listed != counted {
                 return Err(format!("job {key} counts {counted} failed tasks, and lists {listed}"));
             }

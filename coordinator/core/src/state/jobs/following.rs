@@ -108,7 +108,9 @@ impl Cluster {
         others: &[(JobId, JobEnd)],
     ) -> Reply {
         let record = self.job_to_change(step, id, &Condition::default())?;
-        let (key, version, is_active) = (record.key, record.version, record.state == JobState::Active);
+        let key = record.key;
+        let version = record.version;
+        let is_active = record.state == JobState::Active;
         let is_released_form = record.spec.start.is_none();
         check_count(others.len(), 1)?;
         let after = self.resolve(step, &on_ends(others), false, &[])?;
@@ -381,7 +383,8 @@ impl Cluster {
 
     /// The latest earlier job with this job's name and owner that has not ended.
     fn namesake_before(&self, job: &JobRecord) -> Option<JobKey> {
-        let (name, owner) = (self.job_name(job.key)?, self.owner(job.key));
+        let name = self.job_name(job.key)?;
+        let owner = self.owner(job.key);
         let earlier = self.jobs_in(job.account, JobFilter::Named(name), NOT_YET, Some((NOT_YET, job.key)));
         let mut open = earlier.filter(|(_, other)| is_in_the_way(other)).map(|(_, other)| other.key);
         open.find(|other| self.job_name(*other) == Some(name) && self.owner(*other) == owner)
@@ -419,7 +422,8 @@ impl Cluster {
     /// Appends the outcomes of awaited jobs to a job's environment, for its tasks to read.
     pub(super) fn tell_after(&mut self, step: &mut Step, key: JobKey, lines: &[String]) {
         let Some(job) = self.jobs.get_mut(&key).filter(|_| !lines.is_empty()) else { return };
-        let (environment, value) = (&mut job.record.spec_mut().environment, lines.join("\n"));
+        let environment = &mut job.record.spec_mut().environment;
+        let value = lines.join("\n");
         match environment.iter_mut().find(|setting| setting.name == AFTER_VARIABLE) {
             Some(setting) => setting.value = format!("{}\n{value}", setting.value),
             None => environment.push(EnvironmentSetting { name: AFTER_VARIABLE.to_owned(), value }),

@@ -64,7 +64,8 @@ impl Block {
 
     /// Looks up `name`. Returns the number of names that sort before it, and its task key if the block contains it.
     fn find(&self, name: &[u8]) -> (usize, Option<TaskKey>) {
-        let (mut walk, mut before) = (self.walk(), 0);
+        let mut walk = self.walk();
+        let mut before = 0;
         while walk.next().is_some() {
             match compare_names(&walk.name, name) {
                 Ordering::Less => before += 1,
@@ -77,7 +78,8 @@ impl Block {
 
     /// Maps `name` to a task, or removes the name if `task` is `None`.
     fn set(&mut self, name: &[u8], task: Option<TaskKey>) {
-        let (mut before, mut after) = (self.walk(), self.walk());
+        let mut before = self.walk();
+        let mut after = self.walk();
         let mut order = None;
         while after.next().is_some() && order.insert(compare_names(&after.name, name)).is_lt() {
             before.name.clear();
@@ -103,7 +105,8 @@ impl Block {
 
     /// Merges the block's names with the sorted names in `new`. A new task whose name already exists goes to `taken`.
     fn merged(&self, new: &[(TaskId, TaskKey)], taken: &mut Vec<TaskKey>) -> NameBlockPacker {
-        let (mut packer, mut old) = (NameBlockPacker::new(self.tasks + new.len()), self.walk());
+        let mut packer = NameBlockPacker::new(self.tasks + new.len());
+        let mut old = self.walk();
         let mut has_old = old.next().is_some();
         for (id, task) in new {
             let name = id.as_str().as_bytes();
@@ -247,7 +250,8 @@ impl Names {
     pub fn insert_new(&mut self, mut tasks: Vec<(TaskId, TaskKey)>) -> Vec<TaskKey> {
         self.first = self.first.into_iter().chain(tasks.iter().map(|(_, task)| *task)).min();
         tasks.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let (mut rest, mut taken) = (tasks.as_slice(), Vec::new());
+        let mut rest = tasks.as_slice();
+        let mut taken = Vec::new();
         while let Some((id, _)) = rest.first() {
             let named = NameKey::of(id);
             let next = self.others.range((Bound::Excluded(&named), Bound::Unbounded)).next();

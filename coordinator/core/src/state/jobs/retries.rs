@@ -219,7 +219,8 @@ impl Cluster {
         for key in &tasks {
             let Some(task) = self.tasks.get(*key) else { continue };
             let Some(job) = self.jobs.get_mut(&task.job) else { continue };
-            let (standing, superseded) = (TaskIndexEntry::of(task), &mut job.superseded);
+            let standing = TaskIndexEntry::of(task);
+            let superseded = &mut job.superseded;
             superseded.shift(*key, &standing, false);
             if tasks.last() == Some(key) {
                 superseded.tasks.remove(*key);

@@ -183,7 +183,8 @@ impl Cluster {
             ScheduleChange::Delete | ScheduleChange::Discard => {}
             _ => ended(record.state)?,
         }
-        let (old, state) = (record.version, record.state);
+        let old = record.version;
+        let state = record.state;
         if let ScheduleChange::Patch(patch) = change {
             patch.job.iter().try_for_each(|job| self.check_manager(step.account, job))?;
         }
@@ -300,10 +301,12 @@ impl Cluster {
 
     fn make_job(&mut self, step: &mut Step, key: ScheduleKey, slot: Timestamp) {
         let Some(schedule) = self.schedules.get(&key) else { return };
-        let (record, mut spec) = (&schedule.record, schedule.record.spec.job.clone());
+        let record = &schedule.record;
+        let mut spec = schedule.record.spec.job.clone();
         let number = record.jobs_made.saturating_add(1);
         spec.id = JobId::of_schedule(&record.id, number);
-        let (account, id) = (record.account, spec.id.clone());
+        let account = record.account;
+        let id = spec.id.clone();
         let notification = spec.notification.take();
         let (job, _) = self.insert_job(step, account, spec, Some(key));
         if let Some(template) = notification {

@@ -114,7 +114,8 @@ mod tests {
             jobs.map(|(_, job)| job.id.to_string()).collect()
         };
         let late = w.job_record("late");
-        let (all, end) = (Timestamp(0), late.ended.unwrap());
+        let all = Timestamp(0);
+        let end = late.ended.unwrap();
         assert_eq!(found(JobFilter::All, all, None), ["fit", "other", "late", "old"]);
         assert_eq!(found(JobFilter::All, end, None), ["fit", "other", "late"]);
         assert_eq!(found(JobFilter::All, all, Some((end, late.key))), ["old"]);

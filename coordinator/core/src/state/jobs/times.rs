@@ -83,7 +83,8 @@ impl Cluster {
         let Some(task) = self.tasks.get(key) else { return };
         let ran = task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
         let Some(started) = task.started.filter(|_| ran) else { return };
-        let (took_ms, account) = (task.state_changed.since_ms(started), task.account);
+        let took_ms = task.state_changed.since_ms(started);
+        let account = task.account;
         let Some(job) = self.jobs.get_mut(&task.job) else { return };
         let Some(past) = job.past_times.allocated().and_then(|times| times.get_mut(&key)) else { return };
         let took_ms = took_ms.min(*past);

@@ -104,7 +104,8 @@ impl Cluster {
         }
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job).filter(|job| job.record.spec.faults.tries_other_hosts)?;
-        let (job_key, host) = (task.job, self.node(node)?.host);
+        let job_key = task.job;
+        let host = self.node(node)?.host;
         if !self.is_worth_another_host(job, task, host, lack) {
             self.change_unfit_hosts(step, job_key, |unfit| {
                 let has_tried = !std::mem::take(&mut unfit.hosts).is_empty();

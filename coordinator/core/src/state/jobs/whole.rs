@@ -41,7 +41,9 @@ impl Cluster {
             let why = format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
-        let (mut checked, mut new, mut key) = (Vec::new(), Vec::new(), self.meta.last_job);
+        let mut checked = Vec::new();
+        let mut new = Vec::new();
+        let mut key = self.meta.last_job;
         let mut tasks = 0;
         for job in jobs {
             key = key.next();

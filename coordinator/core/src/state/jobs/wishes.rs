@@ -77,7 +77,8 @@ impl Cluster {
         }
         job.wishes = wishes;
         self.deadlines.extend(deadlines(job).into_iter().flatten());
-        let (account, pool) = (job.record.account, job.record.spec.pool.clone());
+        let account = job.record.account;
+        let pool = job.record.spec.pool.clone();
         step.dispatch.extend(self.pool_by_id(account, &pool).map(|pool| pool.key));
     }
 
@@ -121,7 +122,8 @@ mod tests {
             let host = w.cluster.node(nodes[node]).unwrap().host;
             w.cluster.host(host).unwrap().name.clone()
         };
-        let (first, second) = (name(0), name(1));
+        let first = name(0);
+        let second = name(1);
         job(&mut w, &format!(r#"{{"hosts":{{"names":["{second}"]}}}}"#));
         let task = w.task("j", "a");
         assert!(w.assign(nodes[0], &[task]).is_empty());

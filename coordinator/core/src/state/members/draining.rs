@@ -99,7 +99,8 @@ impl Cluster {
         self.membership.draining.insert(key, draining);
         step.event(Event::HostsChanged);
         let Some(host) = self.hosts.get(&key) else { return };
-        let (peer, nodes) = (host.record.peer.clone(), host.nodes.clone());
+        let peer = host.record.peer.clone();
+        let nodes = host.nodes.clone();
         if aim == Aim::IsOut {
             self.forget_member(step, &peer);
         }

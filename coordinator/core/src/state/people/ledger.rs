@@ -187,8 +187,10 @@ impl Cluster {
             return;
         }
         let Some(job) = self.jobs.get(&job) else { return };
-        let (account_key, today) = (job.record.account, Day::of(step.now));
-        let (key, first_kept) = ((today, job.record.key), Day::of(self.age_clock()).first_kept());
+        let account_key = job.record.account;
+        let today = Day::of(step.now);
+        let key = (today, job.record.key);
+        let first_kept = Day::of(self.age_clock()).first_kept();
         let Some(account) = self.accounts.get_mut(&account_key) else { return };
         let is_known = account.ledger.open.contains_key(&key);
         if !is_known {
@@ -324,8 +326,11 @@ mod tests {
         w.job_of("anna", "j", 4, Resources { gpus: 1, ..Resources::default() });
         let task = |w: &World, id: &str| w.task_named("j", id).key;
         // The node has one core and four slots, so one slot counts as a quarter of a core.
-        let (good, bad, short) = (task(&w, "0"), task(&w, "1"), task(&w, "2"));
-        let (first, second) = (w.run(node, good), w.run(node, bad));
+        let good = task(&w, "0");
+        let bad = task(&w, "1");
+        let short = task(&w, "2");
+        let first = w.run(node, good);
+        let second = w.run(node, bad);
         w.pass_ms(10_000);
         w.exit(node, first, 0);
         w.pass_ms(10_000);
@@ -382,7 +387,8 @@ mod tests {
         for n in 0..600 {
             spend(&mut w, &format!("j{n}"));
         }
-        let (today, pages) = (Day::of(w.now), |w: &World| w.cluster.spent_since(ACCOUNT, Day(0)).1.len());
+        let today = Day::of(w.now);
+        let pages = |w: &World| w.cluster.spent_since(ACCOUNT, Day(0)).1.len();
         assert_eq!((sum(&w, today).tasks, pages(&w)), (600, 0));
         w.pass_ms(DAY_MS);
         spend(&mut w, "next");

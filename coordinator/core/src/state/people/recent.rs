@@ -73,7 +73,8 @@ fn left_after(ms: u64, half_life_ms: u64) -> u128 {
     }
     let exponent = u128::from(ms % half_life_ms) * LN_2 / u128::from(half_life_ms);
     // Taylor series of `exp(-exponent)`.
-    let (mut left, mut term) = (ONE, ONE);
+    let mut left = ONE;
+    let mut term = ONE;
     for n in 1.. {
         term = term * exponent / ONE / n;
         if term == 0 {
@@ -167,7 +168,8 @@ mod tests {
     #[test]
     fn it_is_the_same_however_often_it_is_looked_at() {
         let rules = TurnRules::default();
-        let (mut often, mut once) = (RecentUsage::default(), RecentUsage::default());
+        let mut often = RecentUsage::default();
+        let mut once = RecentUsage::default();
         for recent in [&mut often, &mut once] {
             recent.begin(Timestamp(1));
             recent.running.charged = CORE;

@@ -151,7 +151,8 @@ mod tests {
             w.job_of(owner, owner, 2, Resources { cores: 1, ..Resources::default() });
         }
         let begin = minute(w.now);
-        let (first, second) = (w.task_named("anna", "0").key, w.task_named("ben", "0").key);
+        let first = w.task_named("anna", "0").key;
+        let second = w.task_named("ben", "0").key;
         let first = w.run(node, first);
         w.pass_ms(10 * MINUTE_MS);
         w.run(node, second);

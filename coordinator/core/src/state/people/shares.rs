@@ -94,7 +94,8 @@ impl Cluster {
             let needs = of_machines(&work).saturating_add(named * 1_000);
             let has = of_machines(&held.work).saturating_add(has * 1_000);
             let is_beyond = needs > 0 && has.saturating_add(needs) > u64::from(*each) * 1_000;
-            let (has, needs) = (has.div_ceil(1_000), needs.div_ceil(1_000));
+            let has = has.div_ceil(1_000);
+            let needs = needs.div_ceil(1_000);
             is_beyond.then(|| Share { name: name.clone(), each: *each, has, needs, is_memory })
         })
     }

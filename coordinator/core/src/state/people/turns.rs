@@ -36,7 +36,8 @@ impl Cluster {
             );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
-        let (now, old) = (self.meta.clock, self.turn_rules);
+        let now = self.meta.clock;
+        let old = self.turn_rules;
         for (key, account) in &mut self.accounts {
             // Skip users without usage: they have no stored row, so a restarted replica may not know them.
             let known =

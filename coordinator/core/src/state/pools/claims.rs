@@ -90,7 +90,8 @@ impl Cluster {
         job: JobKey,
         standing: &TaskIndexEntry,
     ) -> Option<Claim> {
-        let (job, node) = (self.jobs.get(&job)?, self.nodes.get(standing.held?.0)?);
+        let job = self.jobs.get(&job)?;
+        let node = self.nodes.get(standing.held?.0)?;
         let resources = self.claimed_on(job, task, Needs::of(standing.slots), node)?;
         let has_subtasks = self.gangs.contains_key(&task) && self.has_new_claims(job);
         let resources = if has_subtasks { Resources::default() } else { resources };
@@ -153,7 +154,8 @@ impl Cluster {
         is_affected: fn(&Cluster, &Job) -> bool,
         change: impl FnOnce(&mut Cluster),
     ) {
-        let (mut tasks, mut subtasks) = (Vec::new(), Vec::new());
+        let mut tasks = Vec::new();
+        let mut subtasks = Vec::new();
         for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
             let counts =
                 |task: &&TaskRecord| self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job));

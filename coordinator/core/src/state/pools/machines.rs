@@ -87,7 +87,8 @@ impl Cluster {
     /// Turns a pool of one node into a per-machine pool. Refuses a pool that its owner has sized in another way.
     pub(in crate::state) fn spread_pool(&mut self, step: &mut Step, id: &PoolId) -> Reply {
         let pool = self.pool_to_change(step, id, &Condition::default())?;
-        let (key, spec) = (pool.record.key, &pool.record.spec);
+        let key = pool.record.key;
+        let spec = &pool.record.spec;
         if spec.follows_machines {
             return Ok(Outcome::Done);
         }
@@ -229,10 +230,12 @@ mod tests {
             w.ready(node);
             node
         };
-        let (one, other) = (node(&mut w, "one"), node(&mut w, "other"));
+        let one = node(&mut w, "one");
+        let other = node(&mut w, "other");
         w.job("j", "one");
         w.asking_job("k", "other", Demand::default());
-        let (first, second) = (w.tasks("j", 3), w.tasks("k", 3));
+        let first = w.tasks("j", 3);
+        let second = w.tasks("k", 3);
         assert_eq!((w.assign(one, &first).len(), w.assign(other, &second).len()), (3, 1));
         let mut watch = Watch::every_step();
         watch.look(&w.cluster).unwrap();

@@ -48,7 +48,8 @@ pub(in crate::state) fn strength(option: DeallocationOption) -> u8 {
 
 /// Computes the node state that the API shows.
 pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState {
-    let (renewal, load) = (node.renewal, node.load);
+    let renewal = node.renewal;
+    let load = node.load;
     let node = &node.record;
     match renewal {
         Some(NodeTransition::Preempting | NodeTransition::Preempted) => return NodeState::Preempted,
@@ -154,7 +155,8 @@ impl Cluster {
         let missing = || LoadError::Inconsistent(format!("node {key} has no pool or no host"));
         let node = self.nodes.get(key).ok_or_else(missing)?;
         let has_host = !node.has_no_host();
-        let (is_leaving, node) = (node.is_leaving(), &node.record);
+        let is_leaving = node.is_leaving();
+        let node = &node.record;
         if has_host {
             self.hosts.get_mut(&node.host).ok_or_else(missing)?.nodes.insert(key);
         }
@@ -296,10 +298,8 @@ impl Cluster {
         node.record.phase = Some(phase);
         node.record.start_task = start_task.cloned();
         node.record.errors = errors.to_vec();
-        let (pool, returns) = (
-            node.record.pool,
-            matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting)),
-        );
+        let pool = node.record.pool;
+        let returns = matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting));
         step.node_rows.insert(key);
         step.nodes.insert(key);
         if returns {
@@ -317,7 +317,8 @@ impl Cluster {
     /// Everything that a dispatcher needs about a node, in one lookup: a dispatcher checks thousands of nodes a second.
     pub fn carrier(&self, key: NodeKey) -> Option<DispatchNode<'_>> {
         let node = self.nodes.get(key)?;
-        let (accepts, has_subtasks) = (self.accepts(node), !node.subtasks.is_empty());
+        let accepts = self.accepts(node);
+        let has_subtasks = !node.subtasks.is_empty();
         Some(DispatchNode { record: &node.record, load: node.load, accepts, has_subtasks })
     }
 

@@ -368,7 +368,8 @@ impl Cluster {
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Option<WaitReason> {
         let mut best: Option<(Closeness, WaitReason)> = None;
-        let (mut large_enough, mut with_room) = (0_u16, 0_u16);
+        let mut large_enough = 0_u16;
+        let mut with_room = 0_u16;
         for node in nodes {
             let needs = self.claimed_on(job, task.key, job.needs(task), node)?;
             let missing = |there: &Resources| {
@@ -543,7 +544,8 @@ mod tests {
         w.ok(set(Some(2)));
         w.ok(ask("a"));
         w.asking_job("b", "p", licence);
-        let (a, b) = (w.tasks("a", 2), w.tasks("b", 2));
+        let a = w.tasks("a", 2);
+        let b = w.tasks("b", 2);
         assert_eq!((w.assign(nodes[0], &a).len(), w.assign(nodes[1], &b).len()), (2, 0));
         assert_eq!(why(&w, b[0]), "it needs `arnold`, of which 2 may be in use and are (`lote limit list`)");
         assert_eq!(w.cluster.limits().collect::<Vec<_>>(), [("arnold", 2, 2)]);

@@ -63,7 +63,8 @@ impl Cluster {
         patch: &PoolRulesPatch,
     ) -> Reply {
         let record = &self.pool_to_change(step, id, &Condition::default())?.record;
-        let (key, rules) = (record.key, record.spec.rules.patched(patch));
+        let key = record.key;
+        let rules = record.spec.rules.patched(patch);
         check_rules(&rules)?;
         let was_default =
             self.pools(step.account, None).find(|pool| pool.spec.rules.is_default && pool.key != key);

@@ -65,7 +65,9 @@ impl Cluster {
         if !fits {
             return None;
         }
-        let (job_key, attempt, now) = (task.job, task.attempt.next(), step.now);
+        let job_key = task.job;
+        let attempt = task.attempt.next();
+        let now = step.now;
         if self.is_too_old(step, key) {
             return None;
         }

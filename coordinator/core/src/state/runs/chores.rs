@@ -92,7 +92,8 @@ impl Cluster {
         let Some(pool) = self.pools.get(&place.record.pool).map(|pool| pool.record.id.clone()) else {
             return;
         };
-        let (account, node_id) = (place.record.account, place.record.id.clone());
+        let account = place.record.account;
+        let node_id = place.record.id.clone();
         let earlier = known.and_then(|key| self.chores.get(&key));
         let attempt = earlier.map_or(Attempt(0), |chore| chore.attempt);
         // If earlier tasks on this node need a release task, it must still run, even if the repeated preparation fails.
@@ -130,7 +131,8 @@ impl Cluster {
     /// Stores the record of a preparation or release task (chore) and updates the indexes.
     fn keep_chore(&mut self, step: &mut Step, record: ChoreRecord) {
         step.put(keys::chore(record.account, record.key), &record);
-        let (job, node) = (record.job, record.node);
+        let job = record.job;
+        let node = record.node;
         self.enter_chore(record);
         step.jobs.insert(job);
         step.nodes.insert(node);
@@ -155,7 +157,9 @@ impl Cluster {
 
     /// Adds a preparation or release task (chore) to the indexes, replacing its previous entries.
     fn enter_chore(&mut self, record: ChoreRecord) {
-        let (key, kind, node) = (record.key, record.kind, record.node);
+        let key = record.key;
+        let kind = record.kind;
+        let node = record.node;
         let retry = |chore: &ChoreRecord| match chore.place {
             ChorePlace::Waiting { until } => Some((until, Deadline::Retry(chore.key))),
             _ => None,
@@ -188,7 +192,8 @@ impl Cluster {
     /// Applies a node's report to a preparation or release task (chore). The caller has checked that the attempt is current.
     pub(super) fn report_chore(&mut self, step: &mut Step, report: &AttemptReport) {
         let Some(chore) = self.chores.get(&report.attempt.task) else { return };
-        let (key, now) = (chore.key, step.now);
+        let key = chore.key;
+        let now = step.now;
         let started = report.started.map(|at| at.max(chore.given).min(now)).or(chore.started);
         let Some(end) = &report.end else {
             self.change_chore(step, key, |chore| {
@@ -265,7 +270,9 @@ impl Cluster {
         failure: Option<FailureInfo>,
     ) {
         let Some(chore) = self.chores.get(&key) else { return };
-        let (job, node, kind) = (chore.job, chore.node, chore.kind);
+        let job = chore.job;
+        let node = chore.node;
+        let kind = chore.kind;
         let spec = self.job(job).map(|job| &job.spec);
         let waits = spec.and_then(|spec| spec.preparation.as_ref()).is_some_and(|task| task.wait_for_success);
         let succeeded = failure.is_none();
@@ -292,7 +299,9 @@ impl Cluster {
     /// not run; a release task runs again if the node can still take work.
     pub(super) fn chore_gone(&mut self, step: &mut Step, key: TaskKey) {
         let Some(chore) = self.chores.get(&key).filter(|chore| chore.is_open()) else { return };
-        let (job, node, kind) = (chore.job, chore.node, chore.kind);
+        let job = chore.job;
+        let node = chore.node;
+        let kind = chore.kind;
         self.change_chore(step, key, |chore| chore.place = ChorePlace::Gone);
         if kind == ChoreKind::Preparation {
             self.prepared(step, job, node, false);
@@ -351,7 +360,9 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
-            let (node, attempt, is_out) = (chore.node, chore.attempt_ref(), chore.is_out());
+            let node = chore.node;
+            let attempt = chore.attempt_ref();
+            let is_out = chore.is_out();
             let now = step.now;
             self.change_chore(step, key, |chore| {
                 chore.place = ChorePlace::Completed { result: TaskResult::Failure };
@@ -422,7 +433,8 @@ impl Cluster {
                 node.open_chores.remove(&chore);
                 step.nodes.insert(record.node);
                 if record.is_out() {
-                    let (node, attempt) = (record.node, record.attempt_ref());
+                    let node = record.node;
+                    let attempt = record.attempt_ref();
                     step.event(Event::Kill { node, attempt, reason: KillReason::Fenced });
                 }
                 if let Some(directory) = directory {
@@ -481,7 +493,8 @@ pub(in crate::state) fn directory(job: &Job, chore: &ChoreRecord) -> Option<Task
         ChoreKind::Preparation => &job.record.spec.preparation.as_deref()?.spec.id,
         ChoreKind::Release => &job.record.spec.release.as_deref()?.spec.id,
     };
-    let (job_id, task_id) = (job.record.id.as_str().to_owned(), task_id.as_str().to_owned());
+    let job_id = job.record.id.as_str().to_owned();
+    let task_id = task_id.as_str().to_owned();
     Some(TaskDirectory { job_id, task_id, task: chore.key })
 }
 

@@ -54,8 +54,10 @@ mod tests {
         w.pool("p", 1, 2);
         w.job("j", "p");
         let node = w.nodes("p")[0];
-        let (a, b) = (w.task("j", "a"), w.task("j", "b"));
-        let (first, second) = (w.run(node, a), w.run(node, b));
+        let a = w.task("j", "a");
+        let b = w.task("j", "b");
+        let first = w.run(node, a);
+        let second = w.run(node, b);
         let later = AttemptRef { attempt: first.attempt.next(), ..first };
         let told = |attempts: &[(AttemptRef, &str)]| Action::Facts {
             attempts: attempts

@@ -67,7 +67,8 @@ impl Cluster {
             if !self.may_resume(node, *attempt) || !self.has_room_again(attempt.task, node) {
                 continue;
             }
-            let (now, has_started) = (step.now, self.take_back_restart(step, attempt.task));
+            let now = step.now;
+            let has_started = self.take_back_restart(step, attempt.task);
             if has_started {
                 self.take_back_past_time(step, attempt.task);
             }

@@ -94,7 +94,9 @@ impl Cluster {
 
     /// Adds a subtask to the indexes, replacing its previous entries.
     fn enter_subtask(&mut self, record: SubtaskRecord) {
-        let (key, number, task) = (record.key, record.number, record.task);
+        let key = record.key;
+        let number = record.number;
+        let task = record.task;
         if let Some(earlier) = self.subtasks.remove(&key) {
             self.count_subtask(&earlier, false);
         }
@@ -129,7 +131,9 @@ impl Cluster {
     /// Stores a subtask, updates the indexes, and marks its job and node for re-evaluation.
     fn keep_subtask(&mut self, step: &mut Step, record: SubtaskRecord) {
         step.put(keys::subtask(record.account, record.key), &record);
-        let (job, node, is_free) = (record.job, record.node, record.hold().is_none());
+        let job = record.job;
+        let node = record.node;
+        let is_free = record.hold().is_none();
         self.enter_subtask(record);
         self.touch_around(step, job, Some(node), (!is_free).then_some(node));
     }
@@ -154,10 +158,12 @@ impl Cluster {
             let node = record.node;
             if self.nodes.contains_key(node) {
                 if record.is_out() {
-                    let (attempt, reason) = (record.attempt_ref(), KillReason::Fenced);
+                    let attempt = record.attempt_ref();
+                    let reason = KillReason::Fenced;
                     step.event(Event::Kill { node, attempt, reason });
                 }
-                let (job_id, task_id) = (job_id.clone().unwrap_or_default(), task.id.as_str().to_owned());
+                let job_id = job_id.clone().unwrap_or_default();
+                let task_id = task.id.as_str().to_owned();
                 let directory = TaskDirectory { job_id, task_id, task: task.key };
                 step.event(Event::Clean { node, directory });
             }
@@ -289,7 +295,10 @@ impl Cluster {
         let Some((task, gang)) = self.tasks.get(key).zip(self.gangs.get(&key)) else { return none };
         let Some((job, &primary)) = self.jobs.get(&task.job).zip(nodes.first()) else { return none };
 
-        let (job_key, account, attempt, now) = (task.job, task.account, task.attempt.next(), step.now);
+        let job_key = task.job;
+        let account = task.account;
+        let attempt = task.attempt.next();
+        let now = step.now;
         let known = gang.subtasks.clone();
         let readiness = |node: &NodeKey| self.nodes.get(node).map(|node| (node, self.readiness(job, node)));
         let unprepared: Vec<NodeKey> = nodes
@@ -410,7 +419,8 @@ impl Cluster {
             };
             let subtask = self.run_on(node, *attempt).and_then(|_| self.subtasks.get(&attempt.task));
             let Some(subtask) = subtask.filter(fits) else { continue };
-            let (key, task) = (subtask.key, subtask.task);
+            let key = subtask.key;
+            let task = subtask.task;
             self.subtask_started(step, key, None);
             self.change_subtask(step, key, |subtask| subtask.place = SubtaskPlace::Coordinated);
             self.pass_barrier(step, task);
@@ -438,7 +448,10 @@ impl Cluster {
         if subtask.place != SubtaskPlace::Assigned {
             return;
         }
-        let (node, number, given, now) = (subtask.node, subtask.number, subtask.given, step.now);
+        let node = subtask.node;
+        let number = subtask.number;
+        let given = subtask.given;
+        let now = step.now;
         self.change_subtask(step, key, |subtask| {
             subtask.move_to(SubtaskPlace::Running, now);
             subtask.started = Some(at.unwrap_or(now).max(given).min(now));
@@ -452,7 +465,8 @@ impl Cluster {
     /// Applies a node's report to a subtask. The caller has checked that the attempt is current.
     pub(super) fn report_subtask(&mut self, step: &mut Step, report: &AttemptReport) {
         let Some(subtask) = self.subtasks.get(&report.attempt.task) else { return };
-        let (key, now) = (subtask.key, step.now);
+        let key = subtask.key;
+        let now = step.now;
         let Some(end) = &report.end else {
             self.subtask_started(step, key, report.started);
             return;
@@ -468,8 +482,9 @@ impl Cluster {
             self.subtask_started(step, key, report.started);
         }
         let Some(subtask) = self.subtasks.get(&key) else { return };
-        let (task, number, was_coordinated) =
-            (subtask.task, subtask.number, subtask.place == SubtaskPlace::Coordinated);
+        let task = subtask.task;
+        let number = subtask.number;
+        let was_coordinated = subtask.place == SubtaskPlace::Coordinated;
         self.close_subtask(step, key, SubtaskPlace::Ended, Some(&end.outcome));
         self.note_unsaved(step, key, &end.outcome);
         let is_lost = end.outcome.is_cut_short();
@@ -553,7 +568,8 @@ impl Cluster {
             SubtaskPlace::Ending | SubtaskPlace::Ended => {}
             SubtaskPlace::Held => self.close_subtask(step, key, SubtaskPlace::Ended, None),
             SubtaskPlace::Assigned | SubtaskPlace::Running | SubtaskPlace::Coordinated => {
-                let (node, attempt) = (subtask.node, subtask.attempt_ref());
+                let node = subtask.node;
+                let attempt = subtask.attempt_ref();
                 step.event(Event::Kill { node, attempt, reason: KillReason::Ended });
                 self.close_subtask(step, key, SubtaskPlace::Ending, None);
             }
@@ -597,7 +613,8 @@ impl Cluster {
             return WaitReason::SlotsForGangs { slots: pool.record.spec.task_slots_per_node };
         }
         let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(key));
-        let (mut suiting, mut empty) = (0_u16, 0_u16);
+        let mut suiting = 0_u16;
+        let mut empty = 0_u16;
         for node in nodes.filter(|node| self.suits_gangs(job, node)) {
             suiting = suiting.saturating_add(1);
             empty = empty.saturating_add(u16::from(Self::is_empty(node)));

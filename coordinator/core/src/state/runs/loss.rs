@@ -97,7 +97,8 @@ impl Cluster {
                 return false;
             }
             let Some(chore) = self.chores.get(&key) else { continue };
-            let (job, kind) = (chore.job, chore.kind);
+            let job = chore.job;
+            let kind = chore.kind;
             if work == NodeWork::Leaving && self.waits_for_reboot(key) {
                 continue;
             }
@@ -115,7 +116,8 @@ impl Cluster {
         let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
         for key in subtasks {
             let Some(subtask) = self.subtasks.get(&key) else { continue };
-            let (task, is_primary) = (subtask.task, subtask.number == 0);
+            let task = subtask.task;
+            let is_primary = subtask.number == 0;
             if work == NodeWork::Expired && self.outlives_lease(task, node) {
                 continue;
             }

@@ -51,8 +51,10 @@ impl Cluster {
 
     /// Returns the attempt as a preemption candidate if the job manager task `manager` may evict it in order to restart.
     pub fn evictable(&self, manager: TaskKey, attempt: AttemptRef) -> Option<Victim> {
-        let (manager, task) = (self.tasks.get(manager)?, self.tasks.get(attempt.task)?);
-        let (own, job) = (self.jobs.get(&manager.job)?, self.jobs.get(&task.job)?);
+        let manager = self.tasks.get(manager)?;
+        let task = self.tasks.get(attempt.task)?;
+        let own = self.jobs.get(&manager.job)?;
+        let job = self.jobs.get(&task.job)?;
         let waits = own.manager.is_some_and(|known| known.task == manager.key && known.ready);
         let may = manager.job == task.job || job.record.spec.priority < own.record.spec.priority;
         let same_pool =
@@ -80,7 +82,8 @@ impl Cluster {
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
         let runs = matches!(task.place, TaskPlace::Running { .. }) && task.ending.is_none();
-        let (slots, priority) = (task.slots, job.record.spec.priority);
+        let slots = task.slots;
+        let priority = job.record.spec.priority;
         (runs && !is_manager).then_some(Victim {
             attempt,
             slots,
@@ -98,7 +101,8 @@ impl Cluster {
     pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
         let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else { return false };
         let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else { return false };
-        let (own, other) = (&job.record, &waiter.record);
+        let own = &job.record;
+        let other = &waiter.record;
         let gives_way =
             match (own.account == other.account).then(|| own.spec.priority.cmp(&other.spec.priority)) {
                 Some(Ordering::Less) => job.is_preemptible() || own.spec.pool == other.spec.pool,

@@ -80,7 +80,8 @@ impl Cluster {
     /// it, and no new attempt is assigned until the node confirms the end.
     pub(in crate::state) fn end_task(&mut self, step: &mut Step, key: TaskKey, end: FinalEnd) {
         let Some(task) = self.tasks.get(key) else { return };
-        let (node, attempt) = (task.held_by(), task.attempt_ref());
+        let node = task.held_by();
+        let attempt = task.attempt_ref();
         let was_closed = task.ending == Some(Ending::Closed);
         let done = Completion {
             at: step.now,
@@ -98,7 +99,8 @@ impl Cluster {
     /// Completes a waiting task whose start condition can no longer be met.
     pub(in crate::state) fn skip_task(&mut self, step: &mut Step, key: TaskKey, failure: FailureInfo) {
         let Some(task) = self.tasks.get(key) else { return };
-        let (attempt, ending) = (task.attempt_ref(), task.ending.filter(|ending| *ending == Ending::Closed));
+        let attempt = task.attempt_ref();
+        let ending = task.ending.filter(|ending| *ending == Ending::Closed);
         let done = Completion {
             at: step.now,
             exit_code: None,

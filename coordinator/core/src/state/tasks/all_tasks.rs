@@ -205,7 +205,8 @@ impl Tasks {
         let packed = packed.flat_map(move |packed| packed.open(move || self.note_opened(packed.group)));
         let packed = packed.skip_while(move |task| task.key < key);
         let loose = self.loose.since_page_of(key).skip_while(move |task| task.key < key);
-        let (mut loose, mut packed) = (loose.peekable(), packed.peekable());
+        let mut loose = loose.peekable();
+        let mut packed = packed.peekable();
         std::iter::from_fn(move || {
             let is_loose = match (loose.peek(), packed.peek()) {
                 (Some(loose), Some(packed)) => loose.key < packed.key,

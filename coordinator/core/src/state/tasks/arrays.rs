@@ -334,7 +334,8 @@ impl Cluster {
         array: &TaskArray,
     ) -> Reply {
         let affinity = self.named_node(job_key, &array.task.spec.affinity_id);
-        let (key, constraints) = (self.meta.last_task.next(), self.new_constraints(job_key, &array.task));
+        let key = self.meta.last_task.next();
+        let constraints = self.new_constraints(job_key, &array.task);
         let array = TaskArray {
             numbers: array.numbers,
             task: self.with_slurm_numbers(job_key, &array.task).into_owned(),
@@ -456,7 +457,9 @@ impl Cluster {
         let rows =
             if stretch.record.set_apart(offset) { StoredTaskRows::None } else { StoredTaskRows::Record };
         stretch.alive = stretch.alive.saturating_sub(1);
-        let (first, array, is_empty) = (stretch.record.first, stretch.record.array, stretch.alive == 0);
+        let first = stretch.record.first;
+        let array = stretch.record.array;
+        let is_empty = stretch.alive == 0;
         step.stretches.insert((task.account, task.job, first));
         if is_empty {
             job.arrays.stretches.remove(&first);

@@ -62,9 +62,12 @@ fn bit(task: TaskKey) -> u64 {
 impl Packed {
     /// Packs `records`, which must be sorted by key.
     pub fn new(group: Group, records: &[TaskRecord]) -> Result<Packed, codec::Error> {
-        let (mut bytes, mut has) = (Vec::with_capacity(records.len() * 64), 0);
+        let mut bytes = Vec::with_capacity(records.len() * 64);
+        let mut has = 0;
         // Encode names separately: a longer name would shift the rest of the row and spoil the delta.
-        let (mut name, mut row, unnamed) = (Text::new(), Text::new(), TaskId::of_number(0));
+        let mut name = Text::new();
+        let mut row = Text::new();
+        let unnamed = TaskId::of_number(0);
         for record in records {
             has |= bit(record.key);
             put_text(&mut bytes, &name, record.id.as_str().as_bytes());
@@ -96,7 +99,9 @@ impl Packed {
     }
 
     fn read(&self) -> Vec<TaskRecord> {
-        let (mut bytes, mut name, mut row) = (&*self.bytes, Text::new(), Text::new());
+        let mut bytes = &*self.bytes;
+        let mut name = Text::new();
+        let mut row = Text::new();
         let next = || {
             take_text(&mut bytes, &mut name)?;
             take_text(&mut bytes, &mut row)?;

@@ -255,8 +255,11 @@ WaitReason::NoMounts => f.write_str("no machine that it may use can mount its fo
             }
             WaitReason::Share { share, owner, borrows_with } => {
                 let amount = |units: u64| if share.is_memory { Mib(units).to_string() } else { units.to_string() };
-                let (owner, name) = (owner.as_deref().unwrap_or("the account"), &share.name);
-                let (has, needs, each) = (amount(share.has), amount(share.needs), amount(share.each.into()));
+                let owner = owner.as_deref().unwrap_or("the account");
+                let name = &share.name;
+                let has = amount(share.has);
+                let needs = amount(share.needs);
+                let each = amount(share.each.into());
                 if self.needs_a_change() {
                     write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
                 } else if share.has >= share.each.into() {

@@ -19,7 +19,8 @@ fn change(w: &mut World, id: &str, change: PackageChange) -> Reply {
 }
 
 fn activate(w: &mut World, id: &str, name: &str, is_default: bool) -> Reply {
-    let (container, blob) = ("c".to_owned(), format!("{id}/{name}"));
+    let container = "c".to_owned();
+    let blob = format!("{id}/{name}");
     change(w, id, PackageChange::Activate { version: version(name), container, blob, is_default })
 }
 

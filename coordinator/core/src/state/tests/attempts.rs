@@ -131,7 +131,8 @@ fn a_short_attempt_is_told_in_one_report() {
 #[test]
 fn a_start_and_an_end_told_apart_in_one_report_belong_together() {
     let (mut w, node, _) = two_nodes();
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     let given = w.assign(node, &[a, b]);
     w.pass_ms(1_000);
     let began = START.plus_ms(400);
@@ -175,7 +176,8 @@ fn duplicates_and_strangers_change_nothing() {
 #[test]
 fn spec_e_f1_a_lost_host_recovers_without_counting() {
     let (mut w, node, other) = two_nodes();
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     let run = w.run(node, a);
     w.assign(node, &[b]);
     lose_host_of(&mut w, node);
@@ -248,7 +250,8 @@ fn spec_e_f2_nodes_that_leave() {
         (DeallocationOption::TaskCompletion, SUCCEEDED, 0),
     ] {
         let (mut w, node, _) = two_nodes();
-        let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+        let a = w.task("j", "a");
+        let b = w.task("j", "b");
         let run = w.run(node, a);
         w.assign(node, &[b]);
         w.ok(Action::NodeRevoke { node, option });

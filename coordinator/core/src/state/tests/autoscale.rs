@@ -91,7 +91,8 @@ fn spec_a_enabling_is_checked_in_order() {
     assert_eq!(code(change(&mut w, None, None)), Code::PoolNotFound);
     w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 1)) });
     assert_eq!(code(change(&mut w, None, None)), Code::PoolBeingResized, "while it is off");
-    let (key, host) = (w.pool_key("p"), w.host("h", 8));
+    let key = w.pool_key("p");
+    let host = w.host("h", 8);
     w.grant(key, host, true);
     assert_eq!(code(change(&mut w, None, Some(5))), Code::InvalidAutoScalingSettings);
     change(&mut w, Some("$x=1"), Some(60)).unwrap();
@@ -125,7 +126,8 @@ fn spec_a_enabling_is_checked_in_order() {
 fn spec_a_a_run_resizes_only_for_news() {
     let mut w = World::new();
     w.ok(scaled_spec(5));
-    let (key, host) = (w.pool_key("p"), w.host("h", 8));
+    let key = w.pool_key("p");
+    let host = w.host("h", 8);
     let run = |w: &mut World, dedicated, error| {
         w.pass_ms(5 * MINUTE);
         scaled(w, dedicated, DeallocationOption::Requeue, error).unwrap();
@@ -227,7 +229,8 @@ fn spec_a_the_history_is_bounded_and_goes_with_the_pool() {
     let key = w.pool_key("p");
     let span = |w: &World| {
         let history = w.cluster.pool_history(key).0;
-        let (first, last) = (history[0].0, history[history.len() - 1].0);
+        let first = history[0].0;
+        let last = history[history.len() - 1].0;
         assert!(history.iter().all(|(at, _)| at.0.is_multiple_of(30_000)));
         (history.len(), last.since_ms(first) / MINUTE / 60)
     };

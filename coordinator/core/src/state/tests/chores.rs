@@ -210,7 +210,9 @@ fn spec_e_pr7_a_node_that_was_made_anew_is_prepared_again() {
     let mut w = World::new();
     w.pool("p", 1, 1);
     job_of(&mut w, PreparationTask { rerun_on_reboot: false, ..preparation() });
-    let (old, a, b) = (w.nodes("p")[0], w.task("j", "a"), w.task("j", "b"));
+    let old = w.nodes("p")[0];
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     w.assign(old, &[a]);
     prepare(&mut w, old, 0);
     let run = w.record(a).attempt_ref();
@@ -592,12 +594,14 @@ fn a_schedule_deleted_by_force_waits_for_no_release_of_its_jobs() {
         let mut w = World::new();
         w.pool("p", 1, 1);
         let id = ScheduleId::new("s").unwrap();
-        let (preparation, release) = (Some(Box::new(preparation())), Some(Box::new(release())));
+        let preparation = Some(Box::new(preparation()));
+        let release = Some(Box::new(release()));
         let job = JobSpec { preparation, release, ..job_spec("any", "p") };
         w.ok(Action::ScheduleAdd {
             spec: Box::new(ScheduleSpec::new(id.clone(), Recurrence::default(), job)),
         });
-        let (a, node) = (w.task("s:job-1", "a"), w.nodes("p")[0]);
+        let a = w.task("s:job-1", "a");
+        let node = w.nodes("p")[0];
         w.assign(node, &[a]);
         prepare(&mut w, node, 0);
         let condition = Condition::default();
@@ -660,7 +664,8 @@ fn a_release_that_a_reboot_cut_off_runs_again_and_one_that_comes_due_waits_for_i
         let mut w = World::new();
         w.pool("p", 1, 1);
         job_of(&mut w, preparation());
-        let (node, a) = (w.nodes("p")[0], w.task("j", "a"));
+        let node = w.nodes("p")[0];
+        let a = w.task("j", "a");
         w.assign(node, &[a]);
         prepare(&mut w, node, 0);
         let run = w.record(a).attempt_ref();

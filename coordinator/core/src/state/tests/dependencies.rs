@@ -124,7 +124,8 @@ fn spec_j_d3_d4_a_range_needs_every_number() {
 fn spec_j_d5_the_first_of_several_forms_is_enough() {
     let (mut w, node) = world(3);
     let b = add(&mut w, "b", on(&[], &[(4, 4)]));
-    let (four, other) = (w.task("j", "4"), w.task("j", "04"));
+    let four = w.task("j", "4");
+    let other = w.task("j", "04");
     w.run(node, four);
     run(&mut w, node, other, 0);
     assert_eq!(place(&w, b), TaskPlace::Ready);
@@ -208,7 +209,9 @@ fn spec_j_d11_to_d16_what_an_end_says_to_the_job() {
     let upload = || Some(FailureInfo::user("FileUploadAccessDenied", "no").into());
     let uploaded = |exit_code, upload| AttemptOutcome::Exited { exit_code, upload };
     let job = |action| options(Some(action), None);
-    let (none, disable, terminate) = (ExitJobAction::None, ExitJobAction::Disable, ExitJobAction::Terminate);
+    let none = ExitJobAction::None;
+    let disable = ExitJobAction::Disable;
+    let terminate = ExitJobAction::Terminate;
     let range = ExitCodeRange { start: 10, end: 20, options: job(none) };
     let d14 = ExitConditions {
         ranges: vec![range],

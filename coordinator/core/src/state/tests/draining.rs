@@ -22,7 +22,8 @@ fn busy() -> (World, PoolKey, NodeKey, TaskKey, TaskKey) {
     let pool = w.pool("p", 1, 2);
     w.job("j", "p");
     let node = w.nodes("p")[0];
-    let (running, waiting) = (w.task("j", "t"), w.task("j", "u"));
+    let running = w.task("j", "t");
+    let waiting = w.task("j", "u");
     w.run(node, running);
     w.assign(node, &[waiting]);
     w.take_events();

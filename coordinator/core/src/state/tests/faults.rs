@@ -23,7 +23,8 @@ pub(super) fn lab(hosts: usize) -> (World, Vec<NodeKey>) {
 }
 
 fn rejoin(w: &mut World, host: HostKey, boot: u64) {
-    let (name, mut capacity) = (w.cluster.host(host).unwrap().name.clone(), capacity(4));
+    let name = w.cluster.host(host).unwrap().name.clone();
+    let mut capacity = capacity(4);
     capacity.labels.push((PROTOCOL_LABEL.to_owned(), FAULTS_PROTOCOL.to_string()));
     w.ok(host_joined(&format!("peer-{name}"), &name, boot, capacity));
 }
@@ -48,8 +49,10 @@ pub(super) const TRIES: FaultRules =
 #[test]
 fn a_task_outlives_the_lease_and_is_resumed_after_the_wait() {
     let (mut w, nodes) = lab(1);
-    let (node, host) = (nodes[0], w.node(nodes[0]).host);
-    let (stays, stops) = (task_of(&mut w, "ann", OUTLIVES), task_of(&mut w, "bob", FaultRules::default()));
+    let node = nodes[0];
+    let host = w.node(nodes[0]).host;
+    let stays = task_of(&mut w, "ann", OUTLIVES);
+    let stops = task_of(&mut w, "bob", FaultRules::default());
     let attempts = vec![w.run(node, stays), w.run(node, stops)];
     assert_eq!(w.cluster.wait_for_host_ms(host), Some(300_000));
     w.ok(Action::LeaseExpired { host });

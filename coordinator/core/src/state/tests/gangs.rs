@@ -414,7 +414,8 @@ fn every_node_is_prepared_before_the_coordination() {
     assert_eq!(assign(&mut w, task, &nodes), None, "a node is barred for the job");
     check(&w);
     w.resize("p", 3, DeallocationOption::Requeue).unwrap();
-    let (pool, host) = (w.pool_key("p"), w.host("another", 4));
+    let pool = w.pool_key("p");
+    let host = w.host("another", 4);
     let fresh = w.grant(pool, host, true);
     w.ready(fresh);
     assign(&mut w, task, &[fresh, nodes[0]]).unwrap();

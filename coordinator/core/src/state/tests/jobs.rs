@@ -43,7 +43,8 @@ fn spec_j_j5_disable_requeue_and_enable() {
     w.pool("p", 1, 1);
     let node = w.nodes("p")[0];
     w.job("j", "p");
-    let (a, _b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let _b = w.task("j", "b");
     w.run(node, a);
     w.disable("j", DisableTasks::Requeue).unwrap();
     assert_eq!(w.job_record("j").state, JobState::Disabling, "the run has not ended yet");
@@ -91,7 +92,8 @@ fn spec_j_j7_disable_wait_lets_running_tasks_finish() {
     w.pool("p", 1, 1);
     let node = w.nodes("p")[0];
     w.job("j", "p");
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     let run = w.run(node, a);
     // Prefetch task B, which the node must later return.
     w.assign(node, &[b]);
@@ -133,7 +135,8 @@ fn spec_j_j8_enable_cancels_a_disable() {
     w.pool("p", 1, 2);
     let node = w.nodes("p")[0];
     w.job("j", "p");
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     w.run(node, a);
     w.disable("j", DisableTasks::Wait).unwrap();
     w.enable("j").unwrap();
@@ -191,7 +194,8 @@ fn spec_j_j13_terminate_ends_running_tasks_and_leaves_active_ones() {
     w.pool("p", 1, 1);
     let node = w.nodes("p")[0];
     w.job("j", "p");
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     w.run(node, a);
     w.assign(node, &[b]);
     w.terminate("j").unwrap();
@@ -362,7 +366,8 @@ fn spec_j_j23_running_changes_no_etag() {
     let node = w.nodes("p")[0];
     w.job("j", "p");
     let a = w.task("j", "a");
-    let (job, task) = (w.job_record("j").version, w.record(a).version);
+    let job = w.job_record("j").version;
+    let task = w.record(a).version;
     let attempt = w.run(node, a);
     w.exit(node, attempt, 0);
     assert_eq!((w.job_record("j").version, w.record(a).version), (job, task));
@@ -431,8 +436,11 @@ fn spec_j_d11_a_failing_task_ends_a_job_that_opted_in() {
     let node = w.nodes("p")[0];
     let opted = TaskFailureAction::PerformExitOptionsJobAction;
     w.job_with(JobSpec { on_task_failure: opted, ..job_spec("j", "p") });
-    let (a, b, c) = (w.task("j", "a"), w.task("j", "b"), w.task("j", "c"));
-    let (first, _) = (w.run(node, a), w.run(node, b));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
+    let c = w.task("j", "c");
+    let first = w.run(node, a);
+    let _ = w.run(node, b);
     w.terminate_task("j", "c").unwrap();
     assert_eq!(w.job_record("j").state, JobState::Active, "ended by the user: {:?}", w.record(c).failure);
     w.exit(node, first, 2);

@@ -318,7 +318,8 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
         token(&mut w, id, MemberRole::Worker, 1);
     }
     let expires = w.now.plus_ms(2 * HOUR_MS + TOKEN_KEPT_MS);
-    let (role, note) = (MemberRole::Worker, String::new());
+    let role = MemberRole::Worker;
+    let note = String::new();
     let more = |id| Action::TokenAdd {
         token: TokenId(id),
         secret_hash: SECRET,

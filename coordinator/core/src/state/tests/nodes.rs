@@ -14,7 +14,8 @@ fn busy_node() -> (World, NodeKey, TaskKey, AttemptRef, TaskKey) {
     w.pool("p", 1, 2);
     let node = w.nodes("p")[0];
     w.job("j", "p");
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     let run = w.run(node, a);
     w.assign(node, &[b]);
     (w, node, a, run, b)

@@ -78,7 +78,8 @@ const FENCED: Result<(), RefusalCode> = Err(RefusalCode::Fenced);
 #[test]
 fn an_attempt_whose_host_was_lost_does_not_replace_the_output_of_the_next() {
     let mut o = Outputs::new();
-    let (first, second) = (o.nodes[0], o.nodes[1]);
+    let first = o.nodes[0];
+    let second = o.nodes[1];
     let task = o.w.task("j", "a");
     let lost = o.w.run(first, task);
     assert_eq!(o.write(first, lost), Ok(()));
@@ -158,7 +159,8 @@ fn who_may_write_when() {
     ];
     for (what, prepare, expected) in cases {
         let mut o = Outputs::new();
-        let (node, other) = (o.nodes[0], o.nodes[1]);
+        let node = o.nodes[0];
+        let other = o.nodes[1];
         let task = o.w.task_with("j", TaskAdd { max_retry_count: Some(1), ..task_add("a") });
         let attempt = prepare(&mut o, node, task);
         assert_eq!(o.write(node, attempt), expected, "{what}");
@@ -175,7 +177,8 @@ fn nothing_but_a_blob_is_an_output() {
     let task = o.w.task("j", "a");
     let attempt = o.w.run(node, task);
     let delete = BlobAction::ContainerDelete { name: "cont".to_owned(), condition: Condition::default() };
-    let (producer, peer) = (Producer { node, attempt }, o.peer(node));
+    let producer = Producer { node, attempt };
+    let peer = o.peer(node);
     let reply = o.w.act(Action::Output { producer, peer, put: Box::new(delete) });
     assert_eq!(code(reply), RefusalCode::InvalidPropertyValue);
     assert_eq!(o.write(node, attempt), Ok(()), "the container is there");

@@ -94,7 +94,8 @@ fn spec_p_p4_p6_operations_by_allocation_state() {
 fn spec_p_p5_stopresize_keeps_what_there_is() {
     let mut w = World::new();
     w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 100, 1)) });
-    let (pool, host) = (w.pool_key("p"), w.host("h", 64));
+    let pool = w.pool_key("p");
+    let host = w.host("h", 64);
     for _ in 0..25 {
         w.grant(pool, host, true);
     }
@@ -141,7 +142,8 @@ fn stopresize_keeps_nodes_that_still_wait_for_tasks() {
     let pool = w.pool("p", 2, 1);
     let nodes = w.nodes("p");
     w.job("j", "p");
-    let (a, b) = (w.task("j", "a"), w.task("j", "b"));
+    let a = w.task("j", "a");
+    let b = w.task("j", "b");
     let run = w.run(nodes[0], a);
     w.resize("p", 0, DeallocationOption::TaskCompletion).unwrap();
     for node in &nodes {
@@ -188,7 +190,8 @@ fn deleting_a_pool_whose_host_is_lost_does_not_wait_for_it() {
     let mut w = World::new();
     w.pool("p", 2, 1);
     let nodes = w.nodes("p");
-    let (gone, away) = (w.node(nodes[0]).host, w.node(nodes[1]).host);
+    let gone = w.node(nodes[0]).host;
+    let away = w.node(nodes[1]).host;
     w.ok(Action::HostLost { host: gone });
     w.ok(Action::HostUnknown { host: away });
     delete_pool(&mut w, "p").unwrap();

@@ -309,7 +309,8 @@ fn a_month_of_hours() {
 #[test]
 fn a_month_of_jobs_of_which_some_take_too_long() {
     let mut s = Scheduled::every(240, Some(60));
-    let (mut made, mut ran_over) = (Vec::new(), Vec::new());
+    let mut made = Vec::new();
+    let mut ran_over = Vec::new();
     let mut number = 0;
     for slot in 0..30 * 6_u64 {
         s.until(slot * 240);

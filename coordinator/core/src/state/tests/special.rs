@@ -61,7 +61,8 @@ fn spec_j_s6_an_exclusive_manager_is_alone_on_its_node() {
     w.pool("p", 2, 4);
     let nodes = w.nodes("p");
     w.job("other", "p");
-    let (a, b) = (w.task("other", "a"), w.task("other", "b"));
+    let a = w.task("other", "a");
+    let b = w.task("other", "b");
     w.run(nodes[0], a);
     let key = managed(&mut w, ManagerTask { run_exclusive: true, ..manager(true) });
     assert!(w.assign(nodes[0], &[key]).is_empty(), "another task runs there");
@@ -148,7 +149,9 @@ fn a_manager_that_is_ended_or_deleted_by_hand_ends_its_job_and_one_that_is_disab
         w.pool("p", 1, 1);
         managed(&mut w, manager(true));
         if delete {
-            let (job, task, condition) = (job_id("j"), task_id("manager"), Condition::default());
+            let job = job_id("j");
+            let task = task_id("manager");
+            let condition = Condition::default();
             w.ok(Action::TaskDelete { job, task, condition });
         } else {
             w.terminate_task("j", "manager").unwrap();
@@ -312,7 +315,8 @@ fn packages_of_a_schedules_manager_are_looked_for_at_once_and_may_be_deleted_lat
     let job = JobSpec { manager: Some(Box::new(manager)), ..job_spec("job", "placeholder") };
     let refused = scheduled(&mut w, job.clone());
     assert_eq!(code(refused), RefusalCode::InvalidApplicationPackageReferences);
-    let (container, blob) = ("c".to_owned(), "b".to_owned());
+    let container = "c".to_owned();
+    let blob = "b".to_owned();
     let activate = PackageChange::Activate { version: version.clone(), container, blob, is_default: false };
     change(&mut w, activate);
     scheduled(&mut w, job.clone()).unwrap();

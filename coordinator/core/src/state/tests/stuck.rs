@@ -19,7 +19,8 @@ fn world() -> World {
         wait_for_success: false,
         rerun_on_reboot: true,
     };
-    let (preparation, release) = (Some(Box::new(preparation)), Some(Box::new(release)));
+    let preparation = Some(Box::new(preparation));
+    let release = Some(Box::new(release));
     let spec = JobSpec { preparation, release, uses_task_dependencies: true, ..job_spec("j", "p") };
     w.ok(Action::JobAdd { spec: Box::new(spec) });
     w

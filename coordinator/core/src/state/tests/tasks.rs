@@ -188,7 +188,8 @@ fn spec_j_t11_a_task_too_large_for_any_node_waits_and_harms_nobody() {
 fn spec_j_t12_slots_are_counted() {
     let (mut w, node) = one_node(4);
     let wide = |id: &str, slots| TaskAdd { slots, ..task_add(id) };
-    let (a, b) = (w.task_with("j", wide("a", 2)), w.task_with("j", wide("b", 2)));
+    let a = w.task_with("j", wide("a", 2));
+    let b = w.task_with("j", wide("b", 2));
     let c = w.task_with("j", wide("c", 1));
     w.run(node, a);
     w.run(node, b);
@@ -266,7 +267,8 @@ fn spec_j_s3_max_parallel_tasks_counts_what_was_given_out() {
 #[test]
 fn every_reason_to_wait_is_told() {
     let (mut w, node) = one_node(1);
-    let (a, b) = (w.task("j", "a"), w.task_with("j", retries("b", 5)));
+    let a = w.task("j", "a");
+    let b = w.task_with("j", retries("b", 5));
     let why =
         |w: &World, task| w.cluster.explain_task(task).map(|reason| reason.to_string()).unwrap_or_default();
     assert_eq!(why(&w, a), "it is about to be given to a node");

@@ -26,7 +26,8 @@ fn all_attempts_count_and_waiting_ends_with_the_latest_start() {
     assert_eq!(seconds(&w), (10, 3, 0), "what runs counts");
     w.exit(nodes[0], run, 1);
     w.pass_ms(1_000);
-    let (again, other) = (w.run(nodes[0], a), w.run(nodes[1], b));
+    let again = w.run(nodes[0], a);
+    let other = w.run(nodes[1], b);
     assert_eq!(seconds(&w), (10, 14 + 14, 1));
     w.pass_ms(5_000);
     w.exit(nodes[0], again, 0);

@@ -18,7 +18,9 @@ const AUDITED_VERSION: u8 = 3;
 
 /// Encodes a command in the old format; `None` if the older release has no such command.
 pub fn encode(command: &Command) -> Option<Vec<u8>> {
-    let (account, key, action) = (command.account, command.key, to_released(command.action.bare().clone())?);
+    let account = command.account;
+    let key = command.key;
+    let action = to_released(command.action.bare().clone())?;
     let released = released::Command { account, key, action };
     match &command.action {
         Action::By { deed, .. } => codec::encode(AUDITED_VERSION, &(deed, released)).ok(),

@@ -49,7 +49,8 @@ pub fn beside_task(account: AccountId, task: TaskKey) -> RowKey {
 }
 
 pub fn put_pool(step: &mut Step, pool: &mut Pool, change: PoolChange) {
-    let (record, extras) = (&pool.record, stored(&mut pool.released));
+    let record = &pool.record;
+    let extras = stored(&mut pool.released);
     step.put(keys::pool(record.account, record.key), &released::PoolRecord::from(record));
     if change == PoolChange::Status {
         return;
@@ -86,7 +87,8 @@ fn delete_beside<Extra>(step: &mut Step, [cold, extras]: [RowKey; 2], rows: &Rel
 }
 
 pub fn put_job(step: &mut Step, job: &mut Job, change: JobChange) {
-    let (record, extras) = (&job.record, stored(&mut job.released));
+    let record = &job.record;
+    let extras = stored(&mut job.released);
     let put_record = |step: &mut Step| {
         step.put(keys::job(record.account, record.key), &released::JobRecord::from(record));
     };
@@ -140,7 +142,8 @@ pub fn delete_job(step: &mut Step, job: &JobRecord, rows: &JobRows) {
 }
 
 pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleChange) {
-    let (record, extras) = (&schedule.record, stored(&mut schedule.released));
+    let record = &schedule.record;
+    let extras = stored(&mut schedule.released);
     let [cold_key, extras_key] = beside_schedule(record);
     let split = || ScheduleSpec::split(spec::ScheduleSpec::clone(&record.spec));
     if matches!(change, ScheduleChange::New | ScheduleChange::Record) {

@@ -43,7 +43,8 @@ fn released_world() -> World {
     raise(&mut w, ClusterVersion::V9);
     let registries = vec![Registry { server: "r".into(), username: "u".into(), password: "p".into() }];
     w.pool_with(PoolSpec { registries, ..pool_spec("p", 0, 1) });
-    let (spec, constraints) = (task_add("prepare").spec, TaskConstraints::default());
+    let spec = task_add("prepare").spec;
+    let constraints = TaskConstraints::default();
     let preparation = PreparationTask { spec, constraints, wait_for_success: true, rerun_on_reboot: true };
     let job = JobSpec { preparation: Some(Box::new(preparation)), ..job_spec("j", "p") };
     w.job_with(job.clone());
@@ -71,7 +72,8 @@ fn a_record_gets_one_row_with_its_first_change_after_the_raise() {
     let mut w = released_world();
     let released = spec_rows(&w);
     assert!(released.len() == 11 && released.iter().all(|(_, version)| *version == 1), "{released:?}");
-    let (pool, job) = (w.pool_record("p").spec.clone(), w.job_record("j").spec.clone());
+    let pool = w.pool_record("p").spec.clone();
+    let job = w.job_record("j").spec.clone();
     raise(&mut w, ClusterVersion::V10);
     assert_eq!(spec_rows(&w), released, "the raise rewrites nothing");
 

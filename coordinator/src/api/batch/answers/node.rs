@@ -93,7 +93,8 @@ fn image_reference(pool: &Others) -> Option<String> {
 }
 
 fn write_recent(object: &mut Object, base: &str, recent: &RecentView) {
-    let (job, id) = (recent.job.as_str(), recent.record.id.as_str());
+    let job = recent.job.as_str();
+    let id = recent.record.id.as_str();
     object.text("taskUrl", &task::url(base, job, id));
     object.text("jobId", job);
     object.text("taskId", id);

@@ -47,7 +47,8 @@ pub fn reimage(bytes: &[u8]) -> Result<DeallocationOption, Error> {
 /// Parses the body of `POST …/users`.
 pub fn add_login(bytes: &[u8], now: Timestamp) -> Result<Login, Error> {
     let mut user = body(bytes, "BatchNodeUserCreateOptions")?;
-    let (name, is_admin) = (user.required_text("name")?, user.boolean("isAdmin").unwrap_or(false));
+    let name = user.required_text("name")?;
+    let is_admin = user.boolean("isAdmin").unwrap_or(false);
     Ok(Login::Add { name, is_admin, terms: login_terms(user, now)? })
 }
 

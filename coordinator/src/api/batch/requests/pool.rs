@@ -195,7 +195,8 @@ pub fn remove_nodes(bytes: &[u8]) -> Result<RemoveNodes, Error> {
 
 fn targets(members: &mut Members) -> Result<(Option<u32>, Option<u32>), Error> {
     let mut target = |name| members.within(name, 0, NODES_MAX);
-    let (dedicated, low_priority) = (target("targetDedicatedNodes")?, target("targetLowPriorityNodes")?);
+    let dedicated = target("targetDedicatedNodes")?;
+    let low_priority = target("targetLowPriorityNodes")?;
     let number = |target: Option<i64>| target.and_then(|target| u32::try_from(target).ok());
     Ok((number(dedicated), number(low_priority)))
 }

@@ -69,7 +69,8 @@ mod tests {
 
     fn others(more: &Value) -> Result<String, String> {
         let mut task = json!({ "id": "t", "commandLine": "true" });
-        let (task_members, more) = (task.as_object_mut().unwrap(), more.as_object().unwrap());
+        let task_members = task.as_object_mut().unwrap();
+        let more = more.as_object().unwrap();
         task_members.extend(more.clone());
         let added = add(task.to_string().as_bytes());
         added.map(|task| task.spec.others.as_str().to_owned()).map_err(|error| format!("{error:?}"))

@@ -55,7 +55,8 @@ fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
 
 /// Reads the inclusive bounds `start` and `end`.
 fn bounds(range: &mut Members) -> Result<(i32, i32), Error> {
-    let (start, end) = (code(range, "start")?, code(range, "end")?);
+    let start = code(range, "start")?;
+    let end = code(range, "end")?;
     if start > end {
         let reason = format!("it begins behind its end, {end}");
         return Err(Error::property(&range.path("start"), &start.to_string(), reason));

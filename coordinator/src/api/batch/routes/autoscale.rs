@@ -15,7 +15,8 @@ use lote_shared::model::PoolState;
 
 pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
     let change = requests::enable(&call.body)?;
-    let (pool, condition) = (named(call)?, call.condition()?);
+    let pool = named(call)?;
+    let condition = call.condition()?;
     // If the pool may not be changed now, report that before any error in the formula.
     call.read(|cluster| {
         let record = lookup::pool_record(cluster, call.account, call.parameter(0))?;

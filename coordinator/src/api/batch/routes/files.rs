@@ -183,7 +183,8 @@ fn parse_range(text: &str) -> Option<Range> {
         ("", last) => last.parse().ok().filter(|count| *count > 0).map(Range::Last),
         (first, "") => Some(Range::From(first.parse().ok()?, None)),
         (first, last) => {
-            let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+            let first: u64 = first.parse().ok()?;
+            let last: u64 = last.parse().ok()?;
             (first <= last).then(|| Range::From(first, Some(last.saturating_add(1))))
         }
     }

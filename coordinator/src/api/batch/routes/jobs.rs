@@ -132,7 +132,9 @@ async fn change(call: &Call<'_>, patch: JobPatch) -> Result<Answer, Error> {
     if let Some(pool) = &patch.pool {
         needs::check_move(&call.api.engine, &call.who, call.account, &named(call)?, pool).await?;
     }
-    let (job, condition, patch) = (named(call)?, call.condition()?, Box::new(patch));
+    let job = named(call)?;
+    let condition = call.condition()?;
+    let patch = Box::new(patch);
     let outcome = call.propose(Action::JobPatch { job, condition, patch }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
@@ -151,13 +153,15 @@ pub async fn preparation_status(call: &Call<'_>) -> Result<Answer, Error> {
 
 pub async fn disable(call: &Call<'_>) -> Result<Answer, Error> {
     let tasks = requests::disable(&call.body)?;
-    let (job, condition) = (named(call)?, call.condition()?);
+    let job = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::JobDisable { job, condition, tasks }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
 
 pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
-    let (job, condition) = (named(call)?, call.condition()?);
+    let job = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::JobEnable { job, condition }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
@@ -165,14 +169,16 @@ pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
 pub async fn terminate(call: &Call<'_>) -> Result<Answer, Error> {
     let reason = requests::terminate(&call.body)?;
     let force = call.query.boolean("force")?;
-    let (job, condition) = (named(call)?, call.condition()?);
+    let job = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::JobTerminate { job, condition, reason, force }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
     let force = call.query.boolean("force")?;
-    let (job, condition) = (named(call)?, call.condition()?);
+    let job = named(call)?;
+    let condition = call.condition()?;
     call.propose(Action::JobDelete { job, condition, force }).await?;
     Ok(Answer::empty(202))
 }

@@ -145,7 +145,9 @@ async fn change(call: &Call<'_>, patch: PoolPatch) -> Result<Outcome, Error> {
     if let Some(others) = &patch.others {
         certificates::check(call, others).await?;
     }
-    let (pool, condition, patch) = (named(call)?, call.condition()?, Box::new(patch));
+    let pool = named(call)?;
+    let condition = call.condition()?;
+    let patch = Box::new(patch);
     call.propose(Action::PoolPatch { pool, condition, patch }).await
 }
 
@@ -169,7 +171,8 @@ pub async fn resize(call: &Call<'_>) -> Result<Answer, Error> {
 
 pub async fn remove_nodes(call: &Call<'_>) -> Result<Answer, Error> {
     let requests::RemoveNodes { nodes, timeout, option } = requests::remove_nodes(&call.body)?;
-    let (pool, condition) = (named(call)?, call.condition()?);
+    let pool = named(call)?;
+    let condition = call.condition()?;
     let action = Action::NodesRemove { pool, condition, nodes, timeout, option };
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }

@@ -105,7 +105,8 @@ pub async fn exists(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 async fn change(call: &Call<'_>, change: ScheduleChange) -> Result<Answer, Error> {
-    let (schedule, condition) = (named(call)?, call.condition()?);
+    let schedule = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::ScheduleChange { schedule, condition, change }).await?;
     Ok(written(&outcome, call.address.clone()))
 }

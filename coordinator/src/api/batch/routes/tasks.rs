@@ -271,7 +271,9 @@ pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
 
 pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
     let (max_wall_clock, retention, max_retry_count) = requests::put(&call.body)?;
-    let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    let job = named_job(call)?;
+    let task = named(call)?;
+    let condition = call.condition()?;
     if !may(&call.who, Right::Operate, None, false) {
         let why = call.api.engine.read(|cluster| {
             let task = cluster.task_by_id(cluster.job_by_id(call.account, &job)?.key, &task)?;
@@ -286,13 +288,17 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 pub async fn terminate(call: &Call<'_>) -> Result<Answer, Error> {
-    let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    let job = named_job(call)?;
+    let task = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::TaskTerminate { job, task, condition }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
 
 pub async fn reactivate(call: &Call<'_>) -> Result<Answer, Error> {
-    let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    let job = named_job(call)?;
+    let task = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::TaskReactivate { job, task, condition }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
@@ -303,13 +309,17 @@ pub async fn requeue(call: &Call<'_>) -> Result<Answer, Error> {
         let why = "Tasks are requeued from cluster version 10 on.";
         return Err(Error::new(Code::NotImplemented).because(why));
     }
-    let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    let job = named_job(call)?;
+    let task = named(call)?;
+    let condition = call.condition()?;
     let outcome = call.propose(Action::TaskRequeue { job, task, condition }).await?;
     Ok(written(&outcome, call.address.clone()))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
-    let (job, task, condition) = (named_job(call)?, named(call)?, call.condition()?);
+    let job = named_job(call)?;
+    let task = named(call)?;
+    let condition = call.condition()?;
     call.propose(Action::TaskDelete { job, task, condition }).await?;
     Ok(Answer::empty(200))
 }

@@ -112,7 +112,8 @@ async fn a_task_that_was_terminated_before_its_start_was_told_has_files() {
     let mut world = World::new();
     world.pool("p", 1, 1);
     world.job("j", "p");
-    let (node, task) = (world.nodes("p")[0], world.task("j", "short"));
+    let node = world.nodes("p")[0];
+    let task = world.task("j", "short");
     let attempts = world.assign(node, &[task]);
     world.terminate_task("j", "short").unwrap();
     world.end(node, attempts[0], killed());

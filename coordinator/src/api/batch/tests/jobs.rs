@@ -202,7 +202,9 @@ async fn a_schedule_is_deleted_by_force() {
 #[actix_rt::test]
 async fn old_jobs_are_deleted_with_files_that_no_other_names() {
     let mut w = World::new();
-    let (own, common, hers) = ("lote-files-own", "lote-files-common", "lote-files-hers");
+    let own = "lote-files-own";
+    let common = "lote-files-common";
+    let hers = "lote-files-hers";
     for (name, owner) in [(own, None), (common, None), ("thesis", None), (hers, Some("ann"))] {
         let metadata = crate::state::blobs::owners::own(
             Vec::new(),

@@ -66,7 +66,8 @@ async fn what_a_task_is_on_its_nodes() {
     let mut world = World::new();
     world.pool_with(PoolSpec { inter_node_communication: true, ..pool_spec("p", 2, 1) });
     world.job("j", "p");
-    let (task, nodes) = (world.gang("j", task_add("t"), 2), world.nodes("p"));
+    let task = world.gang("j", task_add("t"), 2);
+    let nodes = world.nodes("p");
     world.ok(Action::AssignGang { task, nodes: nodes.clone() });
     let other = world.cluster.subtasks_of(task).nth(1).unwrap().attempt_ref();
     world.report(nodes[1], other, true, None);
@@ -86,7 +87,8 @@ async fn a_task_that_never_ran_was_nowhere() {
     let mut world = World::new();
     world.pool("p", 1, 1);
     world.job("j", "p");
-    let (node, task) = (world.nodes("p")[0], world.task("j", "t"));
+    let node = world.nodes("p")[0];
+    let task = world.task("j", "t");
     let attempts = world.assign(node, &[task]);
     world.ok(Action::Recalled { node, attempts });
     let server = Server::over(world);
@@ -101,7 +103,9 @@ async fn a_running_and_a_failed_task() {
     world.pool("p", 1, 4);
     world.job("j", "p");
     let node = world.nodes("p")[0];
-    let (runs, fails, works) = (world.task("j", "runs"), world.task("j", "fails"), world.task("j", "works"));
+    let runs = world.task("j", "runs");
+    let fails = world.task("j", "fails");
+    let works = world.task("j", "works");
     world.run(node, runs);
     let attempt = world.run(node, fails);
     world.exit(node, attempt, 3);

@@ -101,7 +101,8 @@ async fn a_blob_of_any_size_gets_another_name() {
     let rig = Rig::new();
     rig.create("cont").await;
     // Repeat one block until the blob exceeds the size limit for external sources.
-    let (block, count) = (vec![7; 8 * 1024 * 1024], 626);
+    let block = vec![7; 8 * 1024 * 1024];
+    let count = 626;
     let size = block.len() * count;
     assert_eq!(rig.send("PUT", "/acct/cont/large?comp=block&blockid=QQ==", &[], &block).await.status, 201);
     let list = format!("<BlockList>{}</BlockList>", "<Latest>QQ==</Latest>".repeat(count));

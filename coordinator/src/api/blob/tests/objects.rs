@@ -455,7 +455,8 @@ async fn checksums_of_bodies_and_ranges() {
             target.header("x-ms-content-crc64").to_owned(),
         )
     };
-    let (md5, crc) = ("x-ms-range-get-content-md5", "x-ms-range-get-content-crc64");
+    let md5 = "x-ms-range-get-content-md5";
+    let crc = "x-ms-range-get-content-crc64";
     // The MD5 of `345`, not of the blob.
     assert_eq!(ask("bytes=2-4", md5).await, (206, "2B+cG+LgiWS/nySxXw5JAA==".to_owned(), String::new()));
     assert_eq!(ask("bytes=0-8", crc).await, (206, String::new(), crc64.clone()));

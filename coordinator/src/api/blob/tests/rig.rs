@@ -148,7 +148,8 @@ impl Answer {
     /// Texts of all elements of this name.
     pub fn texts(&self, element: &str) -> Vec<&str> {
         let text = self.text();
-        let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+        let open = format!("<{element}>");
+        let close = format!("</{element}>");
         let parts = text.split(open.as_str()).skip(1);
         parts.map(|part| part.split(close.as_str()).next().unwrap()).collect()
     }

@@ -234,8 +234,8 @@ async fn a_token_finds_blobs_by_tags_only_where_it_may_read() {
         ("task", "/?", 403, &[]),
     ];
     for (token, place, status, found) in table {
-        let (target, authorization) =
-            (format!("{place}comp=blobs&where=kind%3D'frame'"), format!("Bearer {token}"));
+        let target = format!("{place}comp=blobs&where=kind%3D'frame'");
+        let authorization = format!("Bearer {token}");
         let answer = rig.send_raw("GET", &target, &[("authorization", &authorization)], b"").await;
         assert_eq!((answer.status, &answer.texts("ContainerName")[..]), (status, found), "{token} {place}");
     }

@@ -87,7 +87,8 @@ pub(super) async fn submit(
             writer.propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() }).await?;
         }
         if is_disabled {
-            let (condition, tasks) = (Condition::default(), DisableTasks::Requeue);
+            let condition = Condition::default();
+            let tasks = DisableTasks::Requeue;
             writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
         }
         if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) = specs.notification.clone() {

@@ -81,7 +81,8 @@ fn whatever_is_applied_between_slices_the_snapshot_is_of_its_entry() {
         }
         let begun = applier.begin_build().unwrap().unwrap();
         let mut writer = (begun.create)().unwrap();
-        let (mut next, mut count) = (30, 0);
+        let mut next = 30;
+        let mut count = 0;
         'build: loop {
             for _ in 0..entries {
                 applier.apply(&entry(next)).unwrap();
@@ -237,7 +238,8 @@ fn entries_wait_while_too_much_is_kept_aside() {
     let row = |n: usize| -> Write { (vec![n as u8], Some(vec![0; 1024 * 1024])) };
     let batch: Vec<Write> = (0..count).map(row).collect();
     store.write(&batch).unwrap();
-    let (view, mut build) = (View::default(), Build::new(1, store));
+    let view = View::default();
+    let mut build = Build::new(1, store);
     let is_waiting = || {
         let mut waiting = std::pin::pin!(view.unpressed());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());

@@ -100,7 +100,9 @@ impl Snapshots {
 
     /// Returns a function that opens the writer for `position`. Opening may be slow, so the caller chooses the thread.
     pub fn writer(&self, position: &Applied) -> impl FnOnce() -> Result<Writer, Error> + Send + use<> {
-        let (folder, room, position) = (self.folder.clone(), self.room.clone(), position.clone());
+        let folder = self.folder.clone();
+        let room = self.room.clone();
+        let position = position.clone();
         let names = (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
         move || Writer::create(&folder, names, &position, room)
     }

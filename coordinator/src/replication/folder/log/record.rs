@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn records_come_back_in_a_chain() {
-        let (mut writing, mut reading) = (Chain::default(), Chain::default());
+        let mut writing = Chain::default();
+        let mut reading = Chain::default();
         let mut out = Vec::new();
         for record in samples() {
             encode(&record, &mut writing, &mut out);

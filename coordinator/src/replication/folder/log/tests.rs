@@ -291,11 +291,13 @@ fn damage(disk: &SimulatedDisk, rng: &mut StdRng) -> String {
 /// After a kill, the whole log is recorded as synced, so any damage must be harmless or reported as an error.
 #[test]
 fn damage_after_a_kill_is_an_error_or_harmless() {
-    let (mut errors, mut harmless) = (0, 0);
+    let mut errors = 0;
+    let mut harmless = 0;
     for seed in 0..600 {
         let mut rng = StdRng::seed_from_u64(seed);
         let disk = SimulatedDisk::new();
-        let (mut model, mut term) = (Model::default(), 1);
+        let mut model = Model::default();
+        let mut term = 1;
         let log = open(&disk).unwrap();
         let steps = rng.random_range(1..60);
         assert!(work(&log, &mut model, &mut term, steps, &mut rng).is_none());
@@ -329,7 +331,8 @@ fn damage_after_power_loss_costs_at_most_the_last_batch_or_is_an_error() {
     for seed in 0..600 {
         let mut rng = StdRng::seed_from_u64(seed);
         let disk = SimulatedDisk::new();
-        let (mut model, mut term) = (Model::default(), 1);
+        let mut model = Model::default();
+        let mut term = 1;
         let log = open(&disk).unwrap();
         let steps = rng.random_range(2..30);
         assert!(work(&log, &mut model, &mut term, steps, &mut rng).is_none());

@@ -101,7 +101,8 @@ fn restarted(messages: &[u32]) -> Resumed<u32> {
 
 #[test]
 fn a_reconnect_goes_on_and_makes_up_for_lost_acknowledgements() {
-    let (mut host, mut leader) = (Session::new(LIMITS), Session::new(LIMITS));
+    let mut host = Session::new(LIMITS);
+    let mut leader = Session::new(LIMITS);
     assert_eq!(shake_hands(&mut host, &mut leader, 1), (restarted(&[]), restarted(&[])));
     for message in [10, 11, 12] {
         let number = host.outbox.push(message, 1).unwrap();
@@ -118,7 +119,8 @@ fn a_reconnect_goes_on_and_makes_up_for_lost_acknowledgements() {
 
 #[test]
 fn a_side_that_restarted_begins_with_one_again() {
-    let (mut host, mut leader) = (Session::new(LIMITS), Session::new(LIMITS));
+    let mut host = Session::new(LIMITS);
+    let mut leader = Session::new(LIMITS);
     shake_hands(&mut host, &mut leader, 1);
     for message in [10, 11, 12] {
         let number = host.outbox.push(message, 1).unwrap();
@@ -150,7 +152,8 @@ fn a_side_that_restarted_begins_with_one_again() {
 
 #[test]
 fn a_handshake_that_breaks_off_never_joins_what_does_not_belong_together() {
-    let (mut host, mut leader) = (Session::new(LIMITS), Session::new(LIMITS));
+    let mut host = Session::new(LIMITS);
+    let mut leader = Session::new(LIMITS);
     shake_hands(&mut host, &mut leader, 1);
     let number = host.outbox.push(10, 1).unwrap();
     leader.inbox.accept(number).unwrap();
@@ -165,7 +168,8 @@ fn a_handshake_that_breaks_off_never_joins_what_does_not_belong_together() {
 
 #[test]
 fn lies_in_a_handshake_end_the_session() {
-    let (mut host, mut leader) = (Session::new(LIMITS), Session::new(LIMITS));
+    let mut host = Session::new(LIMITS);
+    let mut leader = Session::new(LIMITS);
     shake_hands(&mut host, &mut leader, 1);
     leader.outbox.push(20, 1).unwrap();
     let lie = Resume { session: Some(SessionId(1)), durable: 2 };

@@ -32,7 +32,8 @@ fn spec_e_m3_the_node_that_was_missing_starts_it() {
     assert_eq!(rig.step(), 0);
     assert!(rig.dispatcher.wants_room());
     rig.w.resize("p", 4, DeallocationOption::Requeue).unwrap();
-    let (pool, host) = (rig.w.pool_key("p"), rig.w.host("fourth", 4));
+    let pool = rig.w.pool_key("p");
+    let host = rig.w.host("fourth", 4);
     let node = rig.w.grant(pool, host, true);
     rig.w.ready(node);
     rig.ask_all(3);

@@ -54,7 +54,8 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
         let mut dice = Dice(seed);
         let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]);
         lab.rules(PoolRulesPatch { overdue_s: Some(Some(1_200)), ..PoolRulesPatch::default() });
-        let (mut jobs, mut shown) = (Vec::new(), promise(&lab));
+        let mut jobs = Vec::new();
+        let mut shown = promise(&lab);
         while lab.minute() < 200 || lab.w.cluster.open_jobs().any(|job| job.counts.active > 0) {
             assert!(lab.minute() < 5_000, "seed {seed}: some job never starts");
             if lab.minute() < 200 && dice.below(4) == 0 {
@@ -89,7 +90,8 @@ fn backfilling_never_delays_the_first_overdue_job_and_all_jobs_end() {
 
 #[test]
 fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
-    let (mut successors, mut preempted) = (0, 0);
+    let mut successors = 0;
+    let mut preempted = 0;
     for seed in 0..SEEDS / 3 {
         let mut dice = Dice(seed);
         let mut lab = Lab::new(&[size(8, 0), size(8, 2), size(16, 4)]).upgraded(3);
@@ -98,7 +100,8 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
             each: Some(if seed % 2 == 0 { 24 } else { 1_000 }),
         });
         for step in 0..150 {
-            let (id, peer) = (format!("j{step}"), format!("peer-m{}", dice.below(3)));
+            let id = format!("j{step}");
+            let peer = format!("peer-m{}", dice.below(3));
             match dice.below(40) {
                 0..=2 => lab.add(&id, random_job(&mut dice).priority(dice.below(2) as i16)),
                 3 | 4 => lab.add(&id, Ask::of("anna", size(1, 0)).tasks(90).limit(2)),

@@ -59,7 +59,8 @@ fn the_state_refuses_a_successor_behind_a_task_of_several_cores() {
     lab.submit("other", Ask::of("ben", size(2, 0)).runs(9));
     lab.submit("sweep", Ask::of("anna", size(1, 0)).tasks(30));
     assert_eq!((lab.starts("sweep").len(), lab.successors()), (2, 0));
-    let (node, job) = (lab.w.nodes("main")[0], lab.w.job_record("sweep").key);
+    let node = lab.w.nodes("main")[0];
+    let job = lab.w.job_record("sweep").key;
     let tasks = lab.w.cluster.tasks_ready(job, Default::default()).map(|task| task.key).collect();
     assert_eq!(lab.w.ok(Action::Assign { node, tasks }), crate::state::Outcome::Assigned(Vec::new()));
 }
@@ -86,7 +87,8 @@ fn two_people_with_short_tasks_share_the_queue_of_a_node_evenly() {
     }
     lab.check();
 
-    let (of_anna, of_ben) = (lab.starts("anna").len(), lab.starts("ben").len());
+    let of_anna = lab.starts("anna").len();
+    let of_ben = lab.starts("ben").len();
     assert!(of_anna + of_ben == 200 && of_anna.abs_diff(of_ben) <= 4, "{of_anna} and {of_ben}");
 }
 

@@ -51,7 +51,8 @@ pub fn action(cluster: &crate::state::Cluster, job: JobId, node: NodeKey, (_, a,
         2 => Action::LimitSet { name, most: (!c.is_multiple_of(9)).then_some(u32::from(c % 3)) },
         3 if b.is_multiple_of(2) => Action::AccessChange { change: AccessChange::Revoke(name) },
         3 => {
-            let (number, expires) = (u64::from(b), Timestamp(u64::from(c) * 1_000));
+            let number = u64::from(b);
+            let expires = Timestamp(u64::from(c) * 1_000);
             let token = AccessToken { number, name, rights: Rights::Read, expires };
             Action::AccessChange { change: AccessChange::Issue(token) }
         }
