@@ -63,9 +63,10 @@ pub(crate) fn complete(cluster: &Cluster, job: JobKey, producer: Producer, part:
     }
     let user = if let UserIdentity::Person(person) = &spec.user_identity { Some(person.user) } else { None };
     // Refuse the snapshot to another user's task, because results are written to the submitter's folder with the submitter's rights.
-    let contents = match user == snapshot.person.as_ref().map(|person| person.user) {
-        true => cluster.contents_for(job, snapshot, &spec.id),
-        false => Err("the job's folder is another user's".to_owned()),
+    let contents = if user == snapshot.person.as_ref().map(|person| person.user) {
+        cluster.contents_for(job, snapshot, &spec.id)
+    } else {
+        Err("the job's folder is another user's".to_owned())
     };
     spec.assignment.get_or_insert_default().mounted = Some(Box::new(Mounted {
         snapshot: snapshot.clone(),

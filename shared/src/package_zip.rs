@@ -87,9 +87,10 @@ fn read(zip: &Path, into: Option<(&Path, CheckRoom)>) -> Result<(), Error> {
             links.push((path, to));
         } else if let Some((into, check_room)) = into {
             let target = into.join(&path);
-            match is_directory {
-                true => fs::create_dir_all(&target)?,
-                false => write_file(&mut archive.by_index(index)?, &target, check_room)?,
+            if is_directory {
+                fs::create_dir_all(&target)?
+            } else {
+                write_file(&mut archive.by_index(index)?, &target, check_room)?
             }
         }
     }

@@ -117,9 +117,10 @@ impl Folders {
         .into_iter()
         .try_for_each(|(path, mode)| make_folder(path, mode))
         .and_then(|()| mounting::try_mount(&Stage(root.join(STAGES).join("trial"))));
-        let remedy = match rustix::process::geteuid().is_root() {
-            true => "it needs Linux 5.11, the right to mount, and its data folder on a local disk",
-            false => "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk",
+        let remedy = if rustix::process::geteuid().is_root() {
+            "it needs Linux 5.11, the right to mount, and its data folder on a local disk"
+        } else {
+            "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
         };
         let obstacle = tried
             .err()

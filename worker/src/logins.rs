@@ -261,9 +261,10 @@ fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> 
         stdin.write_all(input.as_bytes())?;
     }
     let ended = child.wait_with_output()?;
-    match ended.status.success() {
-        true => Ok(()),
-        false => Err(failed(String::from_utf8_lossy(&ended.stderr).trim().to_owned())),
+    if ended.status.success() {
+        Ok(())
+    } else {
+        Err(failed(String::from_utf8_lossy(&ended.stderr).trim().to_owned()))
     }
 }
 

@@ -101,13 +101,14 @@ impl Disk {
     pub fn cause(&self, own: Room) -> Cause {
         let without = Disk { free: self.free + own, ..*self };
         let free = self.free.bytes / MIB;
-        match without.is_low() {
-            true => Cause::Others(format!("the node's disk is full: {free} MiB are free")),
-            false => Cause::Own(format!(
+        if without.is_low() {
+            Cause::Others(format!("the node's disk is full: {free} MiB are free"))
+        } else {
+            Cause::Own(format!(
                 "the task has filled the node's disk: it has {} MiB in {} files there, and {free} MiB are free",
                 own.bytes / MIB,
                 own.files
-            )),
+            ))
         }
     }
 }

@@ -315,9 +315,10 @@ impl SessionTask {
             let frames = self.outgoing.take(FRAMES_AT_ONCE);
             if !frames.is_empty() {
                 for frame in frames {
-                    match is_released {
-                        true => send.send(&to_released(frame).ok_or(Error::Unsendable)?).await?,
-                        false => send.send(&frame).await?,
+                    if is_released {
+                        send.send(&to_released(frame).ok_or(Error::Unsendable)?).await?
+                    } else {
+                        send.send(&frame).await?
                     }
                 }
                 continue;

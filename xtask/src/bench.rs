@@ -161,11 +161,10 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
         });
         return;
     }
-    let built = match recorded {
-        true => dist::run(steps).then(dist::program),
-        false => {
-            steps.make("optimised build of lote", || Ok(workspace::build_optimised(profile)?.join("lote")))
-        }
+    let built = if recorded {
+        dist::run(steps).then(dist::program)
+    } else {
+        steps.make("optimised build of lote", || Ok(workspace::build_optimised(profile)?.join("lote")))
     };
     let Some(lote) = built else { return };
     if let Bench::Sim = bench {

@@ -158,9 +158,8 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
         for row in &all {
             let says = match seen.get(row) {
                 Some(tests) => {
-                    let test = |(name, passed): (&String, &bool)| match passed {
-                        true => format!("`{name}`"),
-                        false => format!("**failed**: `{name}`"),
+                    let test = |(name, passed): (&String, &bool)| {
+                        if passed { format!("`{name}`") } else { format!("**failed**: `{name}`") }
                     };
                     tests.iter().map(test).collect::<Vec<_>>().join(", ")
                 }

@@ -132,9 +132,10 @@ impl Account {
 /// Makes git ignore the folder, because it holds keys and is often created inside a project.
 pub fn keep_out_of_git(folder: &Path) -> anyhow::Result<()> {
     let file = folder.join(".gitignore");
-    match file.exists() {
-        true => Ok(()),
-        false => fs::write(&file, "*\n").with_context(|| format!("writing {}", file.display())),
+    if file.exists() {
+        Ok(())
+    } else {
+        fs::write(&file, "*\n").with_context(|| format!("writing {}", file.display()))
     }
 }
 

@@ -10,10 +10,13 @@ pub const TEMPORARY_CLUSTER: &str = "LOTE_TEMPORARY";
 /// path below the log folder.
 pub fn next_step(commands: String, place: &str) -> String {
     match std::env::var_os(TEMPORARY_CLUSTER) {
-        Some(logs) if !io::stdout().is_terminal() => match logs.is_empty() {
-            true => "`lote up --keep-logs FOLDER -- COMMAND` keeps what tasks wrote".to_owned(),
-            false => format!("what was written is kept in {}", Path::new(&logs).join(place).display()),
-        },
+        Some(logs) if !io::stdout().is_terminal() => {
+            if logs.is_empty() {
+                "`lote up --keep-logs FOLDER -- COMMAND` keeps what tasks wrote".to_owned()
+            } else {
+                format!("what was written is kept in {}", Path::new(&logs).join(place).display())
+            }
+        }
         _ => commands,
     }
 }

@@ -52,9 +52,10 @@ impl Client {
         let is_repeatable = !request.filter.numbers.is_empty() && request.filter.ids.is_empty();
         loop {
             let body = serde_json::to_value(&request)?;
-            let answer = match is_repeatable {
-                true => self.post_repeatable(CANCEL_PATH, &body).await,
-                false => self.post(CANCEL_PATH, &body).await,
+            let answer = if is_repeatable {
+                self.post_repeatable(CANCEL_PATH, &body).await
+            } else {
+                self.post(CANCEL_PATH, &body).await
             };
             let mut answer: Cancelled = serde_json::from_slice(&answer.map_err(of_older)?)?;
             all.cancelled += answer.cancelled;

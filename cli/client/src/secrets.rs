@@ -72,9 +72,10 @@ pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
 
 /// Whether a folder entry contains keys and must not be sent. If so, prints a note.
 pub fn keeps_back(entry: &walkdir::DirEntry) -> bool {
-    let has_keys = match entry.file_type().is_dir() {
-        true => key_file(entry.path()).is_some(),
-        false => entry.file_name() == ENV_FILE,
+    let has_keys = if entry.file_type().is_dir() {
+        key_file(entry.path()).is_some()
+    } else {
+        entry.file_name() == ENV_FILE
     };
     if has_keys {
         eprintln!("lote: {} stays here: it has keys of a cluster", entry.path().display());

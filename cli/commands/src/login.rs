@@ -138,10 +138,7 @@ async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyh
 
 pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
     let is_forgotten = pass::forget_login()?;
-    let ended = match logout.everywhere {
-        true => Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended),
-        false => None,
-    };
+    let ended = if logout.everywhere { Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended) } else { None };
     let text = match (ended, is_forgotten) {
         (Some(ended), _) => format!("{ended} logins of yours for other machines have ended"),
         (None, true) => "the login is forgotten here".to_owned(),

@@ -271,11 +271,10 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         let has = sum("current");
         let wanted = sum("target");
         if !waits {
-            let text = match found["vmSize"] == WHOLE_MACHINE {
-                true => {
-                    format!("pool {pool} gets a node on each machine; `lote pool list` shows how many it has")
-                }
-                false => format!("pool {pool} gets {wanted} node(s); `lote pool list` shows how many it has"),
+            let text = if found["vmSize"] == WHOLE_MACHINE {
+                format!("pool {pool} gets a node on each machine; `lote pool list` shows how many it has")
+            } else {
+                format!("pool {pool} gets {wanted} node(s); `lote pool list` shows how many it has")
             };
             return say(output, &json!({ "pool": pool, "nodes": wanted }), &text);
         }

@@ -133,11 +133,10 @@ impl Files {
     /// Adds a path under its relative name if it is below the current folder, otherwise under its last component.
     pub fn add(&mut self, path: &Path) -> anyhow::Result<()> {
         let is_below = path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
-        let name = match is_below {
-            true => path.components().filter(|part| matches!(part, Component::Normal(_))).collect(),
-            false => PathBuf::from(
-                path.file_name().with_context(|| format!("--file {} has no name", path.display()))?,
-            ),
+        let name = if is_below {
+            path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
+        } else {
+            PathBuf::from(path.file_name().with_context(|| format!("--file {} has no name", path.display()))?)
         };
         if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
             return self.add_folder(path, &name).map(drop);

@@ -14,9 +14,10 @@ pub fn script(command: &[String]) -> Option<&Path> {
     let (program, words) = command.split_first()?;
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_interpreter = INTERPRETERS.contains(&name) || name.starts_with(PYTHON);
-    let script = match is_interpreter {
-        true => words.iter().find(|word| !word.starts_with('-')),
-        false => Some(program).filter(|program| program.contains('/')),
+    let script = if is_interpreter {
+        words.iter().find(|word| !word.starts_with('-'))
+    } else {
+        Some(program).filter(|program| program.contains('/'))
     };
     script.map(Path::new)
 }

@@ -160,10 +160,11 @@ impl Folder {
     /// that commands can still find those coordinators.
     pub fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
-        match read_env(&path).is_ok_and(|env| env.contains_key(lote_client::env_file::OTHERS)) {
-            true => fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
-                .with_context(|| format!("renaming {}", path.display())),
-            false => remove(&path),
+        if read_env(&path).is_ok_and(|env| env.contains_key(lote_client::env_file::OTHERS)) {
+            fs::rename(&path, self.path.join(STOPPED_ENV_FILE))
+                .with_context(|| format!("renaming {}", path.display()))
+        } else {
+            remove(&path)
         }
     }
 }
@@ -182,10 +183,7 @@ fn make(path: &Path) -> std::io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     fs::create_dir_all(path)?;
-    match rustix::process::geteuid().is_root() {
-        true => missing.into_iter().try_for_each(let_through),
-        false => Ok(()),
-    }
+    if rustix::process::geteuid().is_root() { missing.into_iter().try_for_each(let_through) } else { Ok(()) }
 }
 
 fn check_version(path: &Path) -> anyhow::Result<()> {

@@ -270,9 +270,10 @@ impl Cluster {
     async fn print_banner(&self, allows_join: bool) {
         let quoted = |path: &Path| shell_words::quote(&path.display().to_string()).into_owned();
         let found = std::env::var_os("LOTE_DATA_DIR").map_or_else(|| NEAREST.into(), PathBuf::from);
-        let option = match found.canonicalize().is_ok_and(|found| found == self.folder.path()) {
-            true => String::new(),
-            false => format!(" --data-dir {}", quoted(self.folder.path())),
+        let option = if found.canonicalize().is_ok_and(|found| found == self.folder.path()) {
+            String::new()
+        } else {
+            format!(" --data-dir {}", quoted(self.folder.path()))
         };
         println!("lote is up. Run a command with:  lote run{option} -- hostname");
         println!("  batch     {}", self.batch_endpoint);

@@ -95,9 +95,10 @@ pub fn sort<R, T>(
     // The sort is stable, so sorting by the keys in reverse gives the first key precedence.
     for key in order.split(',').filter(|key| !key.is_empty()).rev() {
         let found = field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
-        match key.starts_with('-') {
-            true => rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &found)))),
-            false => rows.sort_by_cached_key(|row| sort_key(&value(row, &found))),
+        if key.starts_with('-') {
+            rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &found))))
+        } else {
+            rows.sort_by_cached_key(|row| sort_key(&value(row, &found)))
         }
     }
     Ok(())

@@ -90,9 +90,10 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
     let is_shell = call.operands.is_empty();
     let mut words = call.operands.clone();
     words.extend(is_shell.then(|| variable("SHELL").unwrap_or_else(|| "/bin/sh".to_owned())));
-    let mode = match terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
-        true => Mode::Terminal,
-        false => Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?),
+    let mode = if terminal_size().is_some() && (is_shell || std::io::stdout().is_terminal()) {
+        Mode::Terminal
+    } else {
+        Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
     };
     Ok(Allocation { command: "salloc", call, script: Script::of_words("salloc", "exec \"$@\"", words), mode })
 }

@@ -284,9 +284,10 @@ impl Client {
             "?"
         };
         let request = self.http.get(format!("{}{path}{joint}{version}", self.base));
-        let request = match path.starts_with("/lote/ui") {
-            true => request.header(COOKIE, &self.cookie),
-            false => request.header(AUTHORIZATION, &self.token),
+        let request = if path.starts_with("/lote/ui") {
+            request.header(COOKIE, &self.cookie)
+        } else {
+            request.header(AUTHORIZATION, &self.token)
         };
         let answer = request.send().await?;
         let status = answer.status();

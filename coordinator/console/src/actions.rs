@@ -54,12 +54,11 @@ pub fn is_from_here(request: &HttpRequest) -> bool {
 }
 
 pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> HttpResponse {
-    let outcome = match is_from_here(&ask.request) && ask.visitor.may_act {
-        true => {
-            let agent = ask.visitor.caller.agent.clone();
-            audit::on_behalf(agent, carry_out(&ask, &Form(form.into_inner()))).await
-        }
-        false => Err(Code::InsufficientAccountPermissions.into()),
+    let outcome = if is_from_here(&ask.request) && ask.visitor.may_act {
+        let agent = ask.visitor.caller.agent.clone();
+        audit::on_behalf(agent, carry_out(&ask, &Form(form.into_inner()))).await
+    } else {
+        Err(Code::InsufficientAccountPermissions.into())
     };
     // If the page's script sent the form, answer with JSON, so that the script can show the message without leaving the page.
     let headers = ask.request.headers();

@@ -75,11 +75,10 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
         ControlFlow::Break(())
     });
     looking.await;
-    match chosen.is_empty() {
-        true => {
-            Err(Error::property("tasks", form.get("tasks"), "no task is chosen. Tick some, or write 100-150"))
-        }
-        false => Ok(chosen),
+    if chosen.is_empty() {
+        Err(Error::property("tasks", form.get("tasks"), "no task is chosen. Tick some, or write 100-150"))
+    } else {
+        Ok(chosen)
     }
 }
 

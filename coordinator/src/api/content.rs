@@ -270,9 +270,10 @@ fn check_metadata(metadata: &[(String, String)]) -> Result<(), Error> {
         name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
             && name.bytes().next().is_some_and(|b| !b.is_ascii_digit())
     };
-    match size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
-        true => Ok(()),
-        false => Err(Error::Invalid("the metadata are too long or badly named".into())),
+    if size <= METADATA_MAX && metadata.iter().all(|(name, _)| is_name(name)) {
+        Ok(())
+    } else {
+        Err(Error::Invalid("the metadata are too long or badly named".into()))
     }
 }
 

@@ -137,10 +137,11 @@ async fn answer(
 ) -> Result<Said, Error> {
     let caller = batch::caller(request, api).await?;
     let body = batch::read_body(request, payload).await?;
-    let body = match body.is_empty() {
-        true => Value::Null,
-        false => serde_json::from_slice(&body)
-            .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?,
+    let body = if body.is_empty() {
+        Value::Null
+    } else {
+        serde_json::from_slice(&body)
+            .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?
     };
     let path = request.uri().path();
     let given: Vec<String> =

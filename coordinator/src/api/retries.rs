@@ -241,12 +241,13 @@ impl Retrier<'_> {
     fn check_authors(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
         let refuse = |why: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         let Some(user) = self.person.map(|person| person.user).or(self.request.user) else {
-            return match choice.people.is_empty() {
-                true => Ok(()),
-                false => refuse(format!(
+            return if choice.people.is_empty() {
+                Ok(())
+            } else {
+                refuse(format!(
                     "Its tasks run as somebody, who has to ask for it: `lote job retry {}`.",
                     job.id
-                )),
+                ))
             };
         };
         let of_others = choice.people.iter().filter(|(stored, _)| stored.user != user);

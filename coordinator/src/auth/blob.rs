@@ -243,10 +243,7 @@ pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 
 /// Percent-decodes the query's names and values, but keeps `+`, which is a base64 character in signatures and block ids.
 pub fn query_pairs_literal(query: &str) -> Vec<(String, String)> {
-    match query.contains('+') {
-        true => query_pairs(&query.replace('+', "%2B")),
-        false => query_pairs(query),
-    }
+    if query.contains('+') { query_pairs(&query.replace('+', "%2B")) } else { query_pairs(query) }
 }
 
 #[cfg(test)]

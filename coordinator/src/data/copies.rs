@@ -84,15 +84,14 @@ impl CopiesStatus {
         if (before.keepers, before.are_whole) == (copies.keepers, copies.are_whole) {
             return;
         }
-        let noted = match copies.are_whole {
-            true => {
-                let new = self.note.with_extension("new");
-                fs::write(&new, format!("{keepers}\n")).and_then(|()| fs::rename(new, &self.note))
-            }
-            false => fs::remove_file(&self.note).or_else(|error| match error.kind() {
+        let noted = if copies.are_whole {
+            let new = self.note.with_extension("new");
+            fs::write(&new, format!("{keepers}\n")).and_then(|()| fs::rename(new, &self.note))
+        } else {
+            fs::remove_file(&self.note).or_else(|error| match error.kind() {
                 std::io::ErrorKind::NotFound => Ok(()),
                 _ => Err(error),
-            }),
+            })
         };
         if let Err(error) = noted {
             tracing::info!(%error, "could not record whether all files have their copies; the next start checks again");

@@ -220,9 +220,10 @@ impl DistributionPlan {
         let first_is_host = ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
         let mut sources: Vec<Source> =
             ranked.iter().map(|(_, _, _, source)| *source).take(1 + ALTERNATIVES).collect();
-        match first_is_host {
-            true => sources.push(Source::Coordinator),
-            false => sources.insert(0, Source::Coordinator),
+        if first_is_host {
+            sources.push(Source::Coordinator)
+        } else {
+            sources.insert(0, Source::Coordinator)
         }
         if let Some(own) = known.holders.get_mut(&host) {
             own.parent = sources.first().copied();

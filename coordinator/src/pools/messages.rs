@@ -185,11 +185,12 @@ impl MessageBuilder {
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
             let start_task = pool.spec.start_task.clone();
-            let start_task =
-                match cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
-                    true => mounts::add(&pool.spec.others, start_task),
-                    false => start_task,
-                };
+            let start_task = if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity))
+            {
+                mounts::add(&pool.spec.others, start_task)
+            } else {
+                start_task
+            };
             Some((node, pool.id.to_string(), account, cores, start_task))
         })?;
         let start_task = start_task.map(|mut start: StartTask| {

@@ -193,9 +193,10 @@ mod tests {
                 let folder = tempfile::tempdir().unwrap();
                 let (store, _target, id, _) = placed(folder.path());
                 let file = File::options().write(true).open(folder.path().join("file")).unwrap();
-                match is_cut {
-                    true => file.set_len(CHUNK as u64 + 9).unwrap(),
-                    false => file.write_all_at(&[0xff], CHUNK as u64 + 5).unwrap(),
+                if is_cut {
+                    file.set_len(CHUNK as u64 + 9).unwrap()
+                } else {
+                    file.write_all_at(&[0xff], CHUNK as u64 + 5).unwrap()
                 }
                 if settles {
                     assert!(store.settle().unwrap());

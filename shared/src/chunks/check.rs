@@ -55,8 +55,9 @@ pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Resu
             offset += entry.length;
         }
     }
-    match plain && folder.root() != Some(manifest.root) {
-        true => Err(bad("the chunks do not fold to the root")),
-        false => Ok(()),
+    if plain && folder.root() != Some(manifest.root) {
+        Err(bad("the chunks do not fold to the root"))
+    } else {
+        Ok(())
     }
 }

@@ -354,8 +354,5 @@ pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal
         return Err(wrong("longer than a chunk"));
     }
     let seal = Seal::decode(id, trailer, (length + trailer.len()) as u64).map_err(wrong)?;
-    match seal.length == length {
-        true => Ok(seal),
-        false => Err(wrong("another length than announced")),
-    }
+    if seal.length == length { Ok(seal) } else { Err(wrong("another length than announced")) }
 }

@@ -96,9 +96,10 @@ impl Seal {
             }
         };
         let seal = Seal { position, length, units };
-        match tree::fold_units(&seal.units, position) == Some(id) {
-            true => Ok(seal),
-            false => Err("unit values do not fold to the name"),
+        if tree::fold_units(&seal.units, position) == Some(id) {
+            Ok(seal)
+        } else {
+            Err("unit values do not fold to the name")
         }
     }
 

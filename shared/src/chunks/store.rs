@@ -554,12 +554,11 @@ impl Group {
     /// collection for the grace period.
     pub fn adopt(&mut self, id: ChunkId) -> Result<Seal, Error> {
         let seal = self.store.seal(id)?;
-        match self.renew(id, &seal) {
-            true => {
-                self.folders.insert(id.0[0]);
-                Ok(seal)
-            }
-            false => Err(Error::Missing(id)),
+        if self.renew(id, &seal) {
+            self.folders.insert(id.0[0]);
+            Ok(seal)
+        } else {
+            Err(Error::Missing(id))
         }
     }
 

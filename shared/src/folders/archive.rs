@@ -28,9 +28,10 @@ pub fn open(tree: &mut (impl Read + Seek)) -> io::Result<(Index, String)> {
     let mut bytes = Vec::new();
     tree.take(length).read_to_end(&mut bytes)?;
     let index = Index::decode(&bytes)?;
-    match index.length() == start {
-        true => Ok((index, blake3::hash(&bytes).to_string())),
-        false => Err(invalid("the tree's length differs from its index")),
+    if index.length() == start {
+        Ok((index, blake3::hash(&bytes).to_string()))
+    } else {
+        Err(invalid("the tree's length differs from its index"))
     }
 }
 
@@ -41,9 +42,10 @@ pub fn extract(
     to: &mut impl Write,
 ) -> io::Result<()> {
     tree.seek(SeekFrom::Start(offset))?;
-    match Some(Content::copy(tree.take(entry.length()), to)?) == entry.content {
-        true => Ok(()),
-        false => Err(invalid(format!("the stored {} differs from its hash", as_path(&entry.path).display()))),
+    if Some(Content::copy(tree.take(entry.length()), to)?) == entry.content {
+        Ok(())
+    } else {
+        Err(invalid(format!("the stored {} differs from its hash", as_path(&entry.path).display())))
     }
 }
 

@@ -225,9 +225,10 @@ impl Coordinator {
 
     /// Simulates an operator who reboots a node of this host, with or without waiting for its tasks.
     pub fn reboot_node(&mut self, world: &mut World, host: u32) {
-        let option = match world.chance.coin() {
-            true => DeallocationOption::Requeue,
-            false => DeallocationOption::TaskCompletion,
+        let option = if world.chance.coin() {
+            DeallocationOption::Requeue
+        } else {
+            DeallocationOption::TaskCompletion
         };
         let Some((cluster, _)) = self.led() else { return };
         let host = cluster.host_by_peer(&peer(host.into()).to_string()).map(|host| host.key);

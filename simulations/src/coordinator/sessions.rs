@@ -200,9 +200,10 @@ impl Coordinator {
         let is_read = !plan.resend.is_empty();
         connection.stage = Stage::Welcomed { host, boot, lease_ms, plan, heard: Vec::new() };
         world.send(id, Side::Coordinator, Packet::Welcome(Box::new(welcome)));
-        let delay_ms = match is_read {
-            true => world.scenario.cluster.commit_ms.draw(&mut world.chance),
-            false => world.chance.between(0, UP_MS),
+        let delay_ms = if is_read {
+            world.scenario.cluster.commit_ms.draw(&mut world.chance)
+        } else {
+            world.chance.between(0, UP_MS)
         };
         self.tree_timer(world, delay_ms, Timer::Up(id));
     }

@@ -40,9 +40,10 @@ impl Shares {
             return Ok(());
         }
         let since_ms = *self.empty_since_ms.get_or_insert(at_ms);
-        match at_ms - since_ms > EMPTY_MAX_MS {
-            true => Err(format!("a slot is empty since {since_ms} ms while tasks wait")),
-            false => Ok(()),
+        if at_ms - since_ms > EMPTY_MAX_MS {
+            Err(format!("a slot is empty since {since_ms} ms while tasks wait"))
+        } else {
+            Ok(())
         }
     }
 
@@ -50,9 +51,10 @@ impl Shares {
         let least = self.got_ms.values().min();
         let most = self.got_ms.values().max();
         let (least, most) = least.zip(most).ok_or("no owner of a job got a slot")?;
-        match (most - least) * 100 > most * PER_CENT_MAX {
-            true => Err(format!("the shares differ by more than {PER_CENT_MAX} %: {:?}", self.got_ms)),
-            false => Ok(()),
+        if (most - least) * 100 > most * PER_CENT_MAX {
+            Err(format!("the shares differ by more than {PER_CENT_MAX} %: {:?}", self.got_ms))
+        } else {
+            Ok(())
         }
     }
 }

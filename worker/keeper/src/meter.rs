@@ -85,15 +85,14 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
         for (key, limit_mib) in limited {
             let found = members.by_key.remove(&key).unwrap_or_default();
             let most_mib = most_mib(&ids(&found));
-            pause = pause.min(match most_mib <= limit_mib {
-                true => pause_ms(limit_mib - most_mib, 0),
-                false => {
-                    let wait = weighed.lock().entry(key.clone()).or_default().wait_ms(began_ms);
-                    if wait == Some(0) {
-                        weigh(Arc::clone(keeper), Arc::clone(&weighed), key, found, limit_mib);
-                    }
-                    wait.unwrap_or(0)
+            pause = pause.min(if most_mib <= limit_mib {
+                pause_ms(limit_mib - most_mib, 0)
+            } else {
+                let wait = weighed.lock().entry(key.clone()).or_default().wait_ms(began_ms);
+                if wait == Some(0) {
+                    weigh(Arc::clone(keeper), Arc::clone(&weighed), key, found, limit_mib);
                 }
+                wait.unwrap_or(0)
             });
         }
         let took_ms = sys::boottime_ms() - began_ms;

@@ -63,10 +63,7 @@ fn plain(share: &str) -> String {
         Some(rest) => (rest, true),
         None => (text, false),
     };
-    let kept = match text.len() > 1 && !text.ends_with(":/") {
-        true => text.trim_end_matches('/'),
-        false => text,
-    };
+    let kept = if text.len() > 1 && !text.ends_with(":/") { text.trim_end_matches('/') } else { text };
     // Host names and Windows share names are case-insensitive.
     match (is_windows, kept.split_once(':')) {
         (true, _) => format!("//{}", kept.to_lowercase()),

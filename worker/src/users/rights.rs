@@ -117,9 +117,10 @@ pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
     let Owner { user, group, mode, below } = owner;
     for entry in fs::read_dir(tree)? {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => give(&entry.path(), Owner { mode: below, ..owner })?,
-            false => lchown(entry.path(), Some(user), Some(group))?,
+        if entry.file_type()?.is_dir() {
+            give(&entry.path(), Owner { mode: below, ..owner })?
+        } else {
+            lchown(entry.path(), Some(user), Some(group))?
         }
     }
     chown(tree, Some(user), Some(group))?;

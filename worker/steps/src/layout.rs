@@ -243,9 +243,10 @@ impl StepDemand {
     fn listed_parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
         let part = |host: &String| Some(candidates.binary_search(&index_of(nodes, host)?).ok()? as u32);
         let parts: Vec<u32> = self.hosts.iter().filter_map(part).collect();
-        match !parts.is_empty() && self.tasks.is_none_or(|tasks| tasks as usize == parts.len()) {
-            true => Ok(parts),
-            false => Err("--distribution=arbitrary needs a --nodelist with the node of each task".to_owned()),
+        if !parts.is_empty() && self.tasks.is_none_or(|tasks| tasks as usize == parts.len()) {
+            Ok(parts)
+        } else {
+            Err("--distribution=arbitrary needs a --nodelist with the node of each task".to_owned())
         }
     }
 

@@ -139,9 +139,10 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     }
     if more > 0 {
         let all = listed + more;
-        let next = match all <= SHOWN_MAX as u64 {
-            true => format!("`--limit {all}` shows all"),
-            false => "`--state` shows those in one state".to_owned(),
+        let next = if all <= SHOWN_MAX as u64 {
+            format!("`--limit {all}` shows all")
+        } else {
+            "`--state` shows those in one state".to_owned()
         };
         eprintln!("lote: {more} older ones are not shown; {next}");
     }

@@ -70,9 +70,10 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
         output::say(output, &json!({ "job": name, "tasks": 0 }), &format!("no task of {name} failed"))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Retried { job, tasks, waiting_again, .. } = match plan.parts.is_empty() {
-        true => with_new_files(&client, request, &plan).await?,
-        false => by_parts(&client, &request, &plan).await?,
+    let Retried { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
+        with_new_files(&client, request, &plan).await?
+    } else {
+        by_parts(&client, &request, &plan).await?
     };
     if let Some(collected) = Collected::of(&client, name) {
         let command = collected.command(retry.id.as_ref().unwrap_or(name));

@@ -305,9 +305,10 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
 
 async fn clock(common: &ClientOptions, sets: bool) -> anyhow::Result<()> {
     let client = client(common)?;
-    let answer = match sets {
-        true => serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?,
-        false => client.get("/lote/clock").await?,
+    let answer = if sets {
+        serde_json::from_slice(&client.post("/lote/clock", &json!({})).await?)?
+    } else {
+        client.get("/lote/clock").await?
     };
     let Clock { clock, ahead_ms } = Clock::deserialize(&answer)?;
     let how = match ahead_ms {
@@ -331,9 +332,10 @@ async fn lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<
     };
     let Lease { lease_ms, longest_ms } = Lease::deserialize(&answer)?;
     let [lease, longest] = [lease_ms, longest_ms].map(lote_shared::words::duration);
-    let text = match lease == longest {
-        true => format!("the lease is {lease}"),
-        false => format!("the lease is {lease}; a worker may still hold one of {longest}"),
+    let text = if lease == longest {
+        format!("the lease is {lease}")
+    } else {
+        format!("the lease is {lease}; a worker may still hold one of {longest}")
     };
     output::say(common.output, &answer, &text)
 }
@@ -346,11 +348,12 @@ async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::
     let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
     let answer =
         client.post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted })).await?;
-    let text = match is_trusted {
-        true => format!(
+    let text = if is_trusted {
+        format!(
             "users of {host} can use the cluster under their own names; its administrator can use it under each of them"
-        ),
-        false => format!("users of {host} can no longer use the cluster without a key or a token"),
+        )
+    } else {
+        format!("users of {host} can no longer use the cluster without a key or a token")
     };
     output::say(common.output, &serde_json::from_slice::<Value>(&answer)?, &text)?;
     let hosts = lote_client::members::hosts(&client).await?;

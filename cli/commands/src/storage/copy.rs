@@ -124,9 +124,10 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
     let container = &to.container;
     let bar_ = &bar;
     let sent = stream::iter(missing).map(|(facts, name, path)| async move {
-        match facts.length > WHOLE_MAX {
-            true => client.send_blocks(container, &name, &path, &facts, bar_).await,
-            false => client.send_file(container, &name, &path, facts.length, bar_).await,
+        if facts.length > WHOLE_MAX {
+            client.send_blocks(container, &name, &path, &facts, bar_).await
+        } else {
+            client.send_file(container, &name, &path, facts.length, bar_).await
         }
         .with_context(|| format!("copying {}", path.display()))
     });
@@ -235,13 +236,12 @@ async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<D
     let done = Done { files: found.len(), bytes: found.values().map(|(length, _)| length).sum(), same: 0 };
     let copied = stream::iter(found.into_keys()).map(|name| async move {
         let own = from.name.trim_end_matches('/');
-        let (source, target) = match name.is_empty() {
-            true => (own.to_owned(), joined(&to.name, own.rsplit('/').next().unwrap_or_default())),
-            false => {
-                let under =
-                    |folder: &str| if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") };
-                (under(own), under(to.name.trim_end_matches('/')))
-            }
+        let (source, target) = if name.is_empty() {
+            (own.to_owned(), joined(&to.name, own.rsplit('/').next().unwrap_or_default()))
+        } else {
+            let under =
+                |folder: &str| if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") };
+            (under(own), under(to.name.trim_end_matches('/')))
         };
         client.copy_blob((&from.container, &source), (&to.container, &target)).await
     });

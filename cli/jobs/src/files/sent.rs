@@ -171,9 +171,10 @@ impl Changes {
             {
                 continue;
             }
-            let content = match name == SCRIPT {
-                true => Content::Text(text::of_script(fs::read(path)?)),
-                false => Content::File(path.to_owned()),
+            let content = if name == SCRIPT {
+                Content::Text(text::of_script(fs::read(path)?))
+            } else {
+                Content::File(path.to_owned())
             };
             here.insert(name.clone(), content);
         }

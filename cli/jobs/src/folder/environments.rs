@@ -120,11 +120,12 @@ impl Needs {
     /// Adds the command's program if it is in the home folder.
     pub fn add_program(&mut self, project: &Path, name: &str) {
         let search = std::env::var_os("PATH").unwrap_or_default();
-        let found = match name.contains('/') {
-            true => Some(project.join(name)),
-            false => std::env::split_paths(&search)
+        let found = if name.contains('/') {
+            Some(project.join(name))
+        } else {
+            std::env::split_paths(&search)
                 .map(|folder| project.join(folder).join(name))
-                .find(|path| path.is_file()),
+                .find(|path| path.is_file())
         };
         for hop in found.iter().flat_map(|path| hops(path)) {
             if home().is_some_and(|home| hop.starts_with(home))

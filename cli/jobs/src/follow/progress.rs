@@ -200,10 +200,11 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             bar.suspend(|| eprintln!("lote: nothing runs: {why}"));
             said = why;
         }
-        pause = match has_moved {
+        pause = if has_moved {
             // Poll again at the estimated end.
-            true => bar.eta().clamp(LOOK_FIRST, LOOK_EVERY),
-            false => LOOK_EVERY.min(pause * 2),
+            bar.eta().clamp(LOOK_FIRST, LOOK_EVERY)
+        } else {
+            LOOK_EVERY.min(pause * 2)
         };
         tokio::time::sleep(pause).await;
     }

@@ -71,9 +71,10 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     };
     let rest = rest.trim_start_matches(is_blank);
     let behind = rest.split('\n').next().unwrap_or_default();
-    match behind.is_empty() || behind.starts_with('#') {
-        true => Ok((Some((name, value)), &rest[behind.len()..])),
-        false => Err(format!("`{behind}` stands behind the closing quote of {name}")),
+    if behind.is_empty() || behind.starts_with('#') {
+        Ok((Some((name, value)), &rest[behind.len()..]))
+    } else {
+        Err(format!("`{behind}` stands behind the closing quote of {name}"))
     }
 }
 

@@ -131,13 +131,14 @@ pub(super) fn of_words_with(
         let words = behind[..end].to_vec();
         ensure!(!words.is_empty(), "`{mark}` needs at least one argument after it");
         rest = &behind[end..];
-        let sources = match mark.starts_with("::::") {
-            true => words
+        let sources = if mark.starts_with("::::") {
+            words
                 .iter()
                 .map(|file| read(Path::new(file)))
                 .collect::<anyhow::Result<Vec<_>>>()
-                .context("::::")?,
-            false => vec![words],
+                .context("::::")?
+        } else {
+            vec![words]
         };
         for source in sources {
             let group = match groups.pop_if(|_| mark.ends_with('+')) {

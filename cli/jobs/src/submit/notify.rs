@@ -37,9 +37,10 @@ pub fn id(other: &str) -> String {
 pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
     let id = id(other);
     ensure!(id.len() <= 64, "the job's name is too long for one more, `{id}`; --id gives it a shorter one");
-    let (script, environment) = match is_url(notify) {
-        true => (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }]),
-        false => (notify, Vec::new()),
+    let (script, environment) = if is_url(notify) {
+        (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }])
+    } else {
+        (notify, Vec::new())
     };
     Ok(Notification {
         is_mail: false,

@@ -39,9 +39,10 @@ pub async fn only(client: &Client, data_dir: &Path) -> anyhow::Result<Value> {
 
 async fn first(client: &Client, may_grow: bool) -> anyhow::Result<Value> {
     let mut body = if may_grow { azure_pool::pool_of_machines(FIRST) } else { local_pool::of_machine(FIRST) };
-    let size = match may_grow {
-        true => "with the cores of every machine".to_owned(),
-        false => format!("for {} tasks at the same time", body["taskSlotsPerNode"]),
+    let size = if may_grow {
+        "with the cores of every machine".to_owned()
+    } else {
+        format!("for {} tasks at the same time", body["taskSlotsPerNode"])
     };
     // Default to the submitter's folder only if tasks run as the submitter: other users could not read or write it.
     let place = if are_us(client).await {

@@ -128,9 +128,10 @@ impl<'a> Earlier<'a> {
         let mut settled: BTreeMap<_, Vec<&TaskRow>> = BTreeMap::new();
         let mut failed: BTreeMap<&str, VecDeque<&TaskRow>> = BTreeMap::new();
         for row in self.rows {
-            match must_run(row) {
-                true => failed.entry(row.input_or_id()).or_default().push_back(row),
-                false => settled.entry((row.input_or_id().to_owned(), words(row))).or_default().push(row),
+            if must_run(row) {
+                failed.entry(row.input_or_id()).or_default().push_back(row)
+            } else {
+                settled.entry((row.input_or_id().to_owned(), words(row))).or_default().push(row)
             }
         }
         let mut highest = self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);

@@ -41,9 +41,10 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     ensure!(!submit.is_many(), "`lote shell` is for one task; `lote job submit` makes many");
     ensure!(!submit.dry_run, "--dry-run is an option of `lote job submit` and `lote run`");
     if submit.program().is_none() {
-        let folder = match submit.place.is_shared() {
-            true => ".".to_owned(),
-            false => std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned(),
+        let folder = if submit.place.is_shared() {
+            ".".to_owned()
+        } else {
+            std::env::current_dir().unwrap_or_default().to_string_lossy().into_owned()
         };
         submit.command = ["/bin/sh", "-c", START, "lote", &folder].map(str::to_owned).into();
     }

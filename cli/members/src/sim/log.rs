@@ -109,9 +109,10 @@ impl Log {
     }
 
     fn add(&mut self, job: LoggedJob) {
-        match job.run_ms > 0 && job.resources.cores > 0 {
-            true => self.jobs.push(job),
-            false => self.never_ran += 1,
+        if job.run_ms > 0 && job.resources.cores > 0 {
+            self.jobs.push(job)
+        } else {
+            self.never_ran += 1;
         }
     }
 

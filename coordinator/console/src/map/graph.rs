@@ -159,9 +159,10 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
         let y1 = y1 + 14;
         let y2 = y2 + 14;
         // An edge that skips a column is routed below the boxes in its way.
-        match x2 > x1 + width {
-            true => format!("{x1},{y1} {},{} {},{} {x2},{y2}", x1 + 20, y1 + 20, x2 - 20, y1 + 20),
-            false => format!("{x1},{y1} {x2},{y2}"),
+        if x2 > x1 + width {
+            format!("{x1},{y1} {},{} {},{} {x2},{y2}", x1 + 20, y1 + 20, x2 - 20, y1 + 20)
+        } else {
+            format!("{x1},{y1} {x2},{y2}")
         }
     };
     let size = (columns * width, rows * ROW);

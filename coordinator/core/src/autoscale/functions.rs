@@ -77,9 +77,8 @@ pub(super) fn of_all(name: &str, numbers: &[f64]) -> Option<Result<Value, String
     let sum = || numbers.iter().sum::<f64>();
     let largest = || numbers.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     let smallest = || numbers.iter().copied().fold(f64::INFINITY, f64::min);
-    let of_some = |number: f64| match numbers.is_empty() {
-        true => Err(format!("`{name}` of no numbers")),
-        false => Ok(Value::Double(number)),
+    let of_some = |number: f64| {
+        if numbers.is_empty() { Err(format!("`{name}` of no numbers")) } else { Ok(Value::Double(number)) }
     };
     Some(match name {
         "avg" => of_some(sum() / count),

@@ -101,10 +101,13 @@ impl<'a> Lexer<'a> {
             return Ok(Token::Name { name: name.to_owned(), dollar });
         }
         let mark = MARKS.into_iter().find(|mark| self.rest.starts_with(mark));
-        let mark = mark.ok_or_else(|| match first.is_ascii_graphic() || first.is_alphanumeric() {
-            true => format!("`{first}` has no meaning here"),
-            // Many of these characters are invisible, so show the code point too.
-            false => format!("`{first}` (U+{:04X}) has no meaning here", u32::from(first)),
+        let mark = mark.ok_or_else(|| {
+            if first.is_ascii_graphic() || first.is_alphanumeric() {
+                format!("`{first}` has no meaning here")
+            } else {
+                // Many of these characters are invisible, so show the code point too.
+                format!("`{first}` (U+{:04X}) has no meaning here", u32::from(first))
+            }
         })?;
         self.take(mark.len());
         Ok(Token::Mark(mark))

@@ -231,12 +231,10 @@ impl Parser {
             loop {
                 let expression = parser.row(0)?;
                 if !parser.takes("?") {
-                    return Ok(match branches.is_empty() {
-                        true => expression,
-                        false => Expression {
-                            place,
-                            kind: Kind::Choice { branches, otherwise: Box::new(expression) },
-                        },
+                    return Ok(if branches.is_empty() {
+                        expression
+                    } else {
+                        Expression { place, kind: Kind::Choice { branches, otherwise: Box::new(expression) } }
                     });
                 }
                 let then = parser.expression()?;
@@ -258,9 +256,10 @@ impl Parser {
             self.advance();
             rest.push((mark, self.row(rank + 1)?));
         }
-        Ok(match rest.is_empty() {
-            true => first,
-            false => Expression { place, kind: Kind::Row { first: Box::new(first), rest } },
+        Ok(if rest.is_empty() {
+            first
+        } else {
+            Expression { place, kind: Kind::Row { first: Box::new(first), rest } }
         })
     }
 
@@ -288,9 +287,10 @@ impl Parser {
             let arguments = if self.takes("(") { Some(self.list(")")?) } else { None };
             members.push(Member { name, arguments });
         }
-        Ok(match members.is_empty() {
-            true => of,
-            false => Expression { place, kind: Kind::Members { of: Box::new(of), members } },
+        Ok(if members.is_empty() {
+            of
+        } else {
+            Expression { place, kind: Kind::Members { of: Box::new(of), members } }
         })
     }
 

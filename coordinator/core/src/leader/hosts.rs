@@ -327,9 +327,10 @@ impl Hosts {
             let before = self.losing.insert(host, true);
             if before != Some(true) {
                 let is_again = before.is_some();
-                effects.push(Effect::Propose(match is_to_wait {
-                    true => Proposal::LeaseExpired { host, is_again },
-                    false => Proposal::HostLost { host, is_again },
+                effects.push(Effect::Propose(if is_to_wait {
+                    Proposal::LeaseExpired { host, is_again }
+                } else {
+                    Proposal::HostLost { host, is_again }
                 }));
             }
         }

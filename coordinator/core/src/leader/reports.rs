@@ -108,17 +108,13 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
             for (_, facts) in &mut attempts {
                 facts.others.take_if(|others| others.as_str().len() > LARGE_RESULT_BYTES_MAX);
             }
-            let lists: Vec<Vec<_>> = match cluster.version() < ClusterVersion::V10 {
-                true => FactList::split(&attempts).into_iter().map(Vec::from).collect(),
-                false => {
-                    let is_small = |(_, facts): &(_, AttemptFacts)| {
-                        facts.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
-                    };
-                    attempts
-                        .chunk_by(|one, next| is_small(one) && is_small(next))
-                        .map(<[_]>::to_vec)
-                        .collect()
-                }
+            let lists: Vec<Vec<_>> = if cluster.version() < ClusterVersion::V10 {
+                FactList::split(&attempts).into_iter().map(Vec::from).collect()
+            } else {
+                let is_small = |(_, facts): &(_, AttemptFacts)| {
+                    facts.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
+                };
+                attempts.chunk_by(|one, next| is_small(one) && is_small(next)).map(<[_]>::to_vec).collect()
             };
             let actions = lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
             (node, actions.filter(|action| action.since() <= cluster.version()).collect())

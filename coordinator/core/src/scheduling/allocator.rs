@@ -133,9 +133,12 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
 pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
     let allocator = Allocator::default();
     let smallest = allocator.catalogue.size(ANY);
-    let left = |free: FreeCapacity| match free.fits(smallest) {
-        true => Resources { cores: free.cores, memory_mib: free.memory_mib, gpus: 0 },
-        false => Resources::default(),
+    let left = |free: FreeCapacity| {
+        if free.fits(smallest) {
+            Resources { cores: free.cores, memory_mib: free.memory_mib, gpus: 0 }
+        } else {
+            Resources::default()
+        }
     };
     allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, left(free))).collect()
 }
@@ -161,11 +164,12 @@ pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
         let whole = FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
         host.state == HostState::Joined && whole.fits(size)
     };
-    Some(match cluster.hosts().any(holds) {
-        true => format!(
+    Some(if cluster.hosts().any(holds) {
+        format!(
             "no worker has room for {node}: the nodes that are there, also those of other accounts, have it"
-        ),
-        false => format!("no worker is large enough for {node}"),
+        )
+    } else {
+        format!("no worker is large enough for {node}")
     })
 }
 

@@ -316,9 +316,10 @@ impl Dispatcher {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
         let mut decisions = Vec::new();
         self.lacks = false;
-        match view.pool.spec.follows_machines {
-            true => self.plan_machines(now, cluster, &view, &mut decisions),
-            false => self.plan_slots(now, cluster, &view, &mut decisions),
+        if view.pool.spec.follows_machines {
+            self.plan_machines(now, cluster, &view, &mut decisions)
+        } else {
+            self.plan_slots(now, cluster, &view, &mut decisions)
         }
         if decisions.is_empty() && self.flights.is_empty() {
             self.make_room(now, cluster, &mut decisions);
@@ -457,9 +458,10 @@ impl Dispatcher {
             let mut left = tasks.clone();
             // Older tasks are assigned first, so usually none of the remaining tasks is in flight.
             let all_wait = left.peek().is_none_or(|first| self.flights.range(*first..).next().is_none());
-            let count = match all_wait {
-                true => left.len().min(most),
-                false => left.filter(|task| !self.flights.contains_key(task)).take(most).count(),
+            let count = if all_wait {
+                left.len().min(most)
+            } else {
+                left.filter(|task| !self.flights.contains_key(task)).take(most).count()
             };
             UnplacedTasks { job, priority, needs: walk.needs(*slots), count }
         });

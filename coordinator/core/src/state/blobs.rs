@@ -394,14 +394,11 @@ impl Blobs {
 
 impl Space {
     fn load_container(&mut self, key: u64, row: ContainerRow) -> Result<(), String> {
-        match row.deleted {
-            true => {
-                self.dead_containers.insert(key);
-            }
-            false => {
-                if self.names.insert(row.name.clone(), key).is_some() {
-                    return Err(format!("two containers are named `{}`", row.name));
-                }
+        if row.deleted {
+            self.dead_containers.insert(key);
+        } else {
+            if self.names.insert(row.name.clone(), key).is_some() {
+                return Err(format!("two containers are named `{}`", row.name));
             }
         }
         self.containers.insert(key, row.into());

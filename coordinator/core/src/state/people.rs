@@ -266,10 +266,7 @@ impl Cluster {
             recent.running = if enter { recent.running.plus(work) } else { recent.running.minus(work) };
         }
         recent.sizes.shift(work, enter);
-        match enter {
-            true => recent.held.take(work, limits, 1),
-            false => recent.held.give_back(work, limits),
-        }
+        if enter { recent.held.take(work, limits, 1) } else { recent.held.give_back(work, limits) }
     }
 
     /// Charges the job's owner for a short run whose start and end were reported together.

@@ -80,10 +80,7 @@ pub(super) fn is_next_build() -> bool {
 /// The name of this build.
 pub fn software() -> &'static str {
     static NEXT: OnceLock<String> = OnceLock::new();
-    match is_next_build() {
-        false => software::name(),
-        true => NEXT.get_or_init(|| format!("{}.next", software::name())),
-    }
+    if is_next_build() { NEXT.get_or_init(|| format!("{}.next", software::name())) } else { software::name() }
 }
 
 /// Maximum accepted length of a build's name, in bytes.

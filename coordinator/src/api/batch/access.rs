@@ -46,11 +46,10 @@ impl AccessProperties {
 /// Refuses the request unless `who` has `right` on the job, schedule or cluster.
 pub fn check(who: &Who, right: Right, thing: Thing, subject: &AccessProperties) -> Result<(), Error> {
     let owner = subject.owner.as_ref();
-    match may(who, right, owner, subject.is_shared) {
-        true => Ok(()),
-        false => {
-            Err(Error::new(Code::InsufficientAccountPermissions).because(refusal(who, right, thing, owner)))
-        }
+    if may(who, right, owner, subject.is_shared) {
+        Ok(())
+    } else {
+        Err(Error::new(Code::InsufficientAccountPermissions).because(refusal(who, right, thing, owner)))
     }
 }
 
@@ -62,9 +61,10 @@ pub fn check_job(
     has_auto_pool: bool,
 ) -> Result<(), Error> {
     let rises = priority.is_some_and(|priority| priority > subject.priority.max(0));
-    match rises || has_auto_pool {
-        true => check(who, Right::Operate, Thing::Cluster, &AccessProperties::default()),
-        false => Ok(()),
+    if rises || has_auto_pool {
+        check(who, Right::Operate, Thing::Cluster, &AccessProperties::default())
+    } else {
+        Ok(())
     }
 }
 
@@ -185,10 +185,7 @@ impl Call<'_> {
     /// Selects the JSON properties to return for a job, a schedule or their tasks. A caller without read access gets only `outline`.
     pub fn select(&self, subject: &AccessProperties, outline: &[&str]) -> Option<Select> {
         let wanted = self.query.select();
-        match self.may_read(subject) {
-            true => wanted,
-            false => Some(Select::among(wanted.as_ref(), outline)),
-        }
+        if self.may_read(subject) { wanted } else { Some(Select::among(wanted.as_ref(), outline)) }
     }
 
     pub fn may_read(&self, subject: &AccessProperties) -> bool {

@@ -99,10 +99,11 @@ impl Error {
     /// Returns the code's sentence followed by the details.
     pub fn text(&self) -> String {
         let detail = if self.detail.is_empty() { self.of_values() } else { self.detail.clone() };
-        match detail.is_empty() {
-            true => self.code.sentence().to_owned(),
+        if detail.is_empty() {
+            self.code.sentence().to_owned()
+        } else {
             // The detail gets its own line, because clients compare the message's first line.
-            false => format!("{}\n{detail}", self.code.sentence()),
+            format!("{}\n{detail}", self.code.sentence())
         }
     }
 

@@ -158,17 +158,16 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
         stream.inspect_err(|error| tracing::error!(%error, "could not read a blob; the download breaks off"));
     let stream = stream.map_err(std::io::Error::other);
     let mut builder = HttpResponse::build(status);
-    let mut response = match is_structured {
-        true => {
-            let mut encoder = Encoder::new(length);
-            let encoded_length = encoder.encoded_length();
-            let begin = encoder.begin();
-            let pieces =
-                |pieces: Vec<Bytes>| futures::stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>));
-            let rest = stream.map_ok(move |bytes| pieces(encoder.push(bytes))).try_flatten();
-            builder.body(SizedStream::new(encoded_length, pieces(begin).chain(rest)))
-        }
-        false => builder.body(SizedStream::new(length, stream)),
+    let mut response = if is_structured {
+        let mut encoder = Encoder::new(length);
+        let encoded_length = encoder.encoded_length();
+        let begin = encoder.begin();
+        let pieces =
+            |pieces: Vec<Bytes>| futures::stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>));
+        let rest = stream.map_ok(move |bytes| pieces(encoder.push(bytes))).try_flatten();
+        builder.body(SizedStream::new(encoded_length, pieces(begin).chain(rest)))
+    } else {
+        builder.body(SizedStream::new(length, stream))
     };
     let headers = response.headers_mut();
     if is_structured {

@@ -185,9 +185,10 @@ impl<'a> Call<'a> {
             .split('/')
             .next()
             .is_some_and(|first| first == self.account.name);
-        match path_style {
-            true => format!("{scheme}://{host}/{}/", self.account.name),
-            false => format!("{scheme}://{host}/"),
+        if path_style {
+            format!("{scheme}://{host}/{}/", self.account.name)
+        } else {
+            format!("{scheme}://{host}/")
         }
     }
 
@@ -350,12 +351,11 @@ impl<'a> Call<'a> {
         ) {
             return Err(Error::not_implemented("a structured body of this operation"));
         }
-        match value.eq_ignore_ascii_case(structured::VALUE) {
-            true => Ok(true),
-            false => {
-                let why = format!("{} must be `{}`.", structured::HEADER, structured::VALUE);
-                Err(Error::new(Code::InvalidHeaderValue).because(why))
-            }
+        if value.eq_ignore_ascii_case(structured::VALUE) {
+            Ok(true)
+        } else {
+            let why = format!("{} must be `{}`.", structured::HEADER, structured::VALUE);
+            Err(Error::new(Code::InvalidHeaderValue).because(why))
         }
     }
 

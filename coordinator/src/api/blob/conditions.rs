@@ -148,9 +148,10 @@ impl<'a> Reader<'a> {
             return Err(format!("`=`, `<>`, `<`, `<=`, `>` or `>=` has to follow `{key}`"));
         };
         self.take(text);
-        match self.peek().starts_with('\'') {
-            true => Ok(Expression::Is { key, operator, value: self.quoted('\'')? }),
-            false => Err(format!("the value of `{key}` has to stand in single quotes")),
+        if self.peek().starts_with('\'') {
+            Ok(Expression::Is { key, operator, value: self.quoted('\'')? })
+        } else {
+            Err(format!("the value of `{key}` has to stand in single quotes"))
         }
     }
 

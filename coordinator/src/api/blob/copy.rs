@@ -120,10 +120,11 @@ fn copies_tags(call: &Call<'_>) -> bool {
 fn source_url<'a>(call: &'a Call<'_>) -> Result<&'a str, Error> {
     let missing = || Error::new(Code::MissingRequiredHeader).because("x-ms-copy-source is missing.");
     let url = call.header("x-ms-copy-source").ok_or_else(missing)?;
-    match url.len() > URL_MAX {
-        true => Err(Error::new(Code::InvalidHeaderValue)
-            .because(format!("x-ms-copy-source has more than {URL_MAX} bytes."))),
-        false => Ok(url),
+    if url.len() > URL_MAX {
+        Err(Error::new(Code::InvalidHeaderValue)
+            .because(format!("x-ms-copy-source has more than {URL_MAX} bytes.")))
+    } else {
+        Ok(url)
     }
 }
 
@@ -135,9 +136,10 @@ pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Res
         Error::new(Code::InvalidHeaderValue).because("x-ms-copy-source must be a URL of http or https.")
     })?;
     let expected = Sums::of_source(call)?;
-    let source = match is_here(call, parts) {
-        true => bring_own(call, parts, range, length_max, expected.wanted()).await?,
-        false => fetch(call, url, range, length_max, expected.wanted()).await?,
+    let source = if is_here(call, parts) {
+        bring_own(call, parts, range, length_max, expected.wanted()).await?
+    } else {
+        fetch(call, url, range, length_max, expected.wanted()).await?
     };
     expected.check(&source.stored.sums)?;
     Ok(source)
@@ -194,9 +196,10 @@ async fn bring_own(
             Error::from(Code::InternalError)
         }
     })?;
-    let sums = match wanted == SumKinds::default() {
-        true => Sums { md5: facts.headers.content_md5.filter(|_| is_whole), crc64: None },
-        false => sum(&call.api.storage.chunks, content, wanted).await?,
+    let sums = if wanted == SumKinds::default() {
+        Sums { md5: facts.headers.content_md5.filter(|_| is_whole), crc64: None }
+    } else {
+        sum(&call.api.storage.chunks, content, wanted).await?
     };
     Ok(Source {
         stored: Stored { content, sums },
@@ -318,9 +321,10 @@ impl Resolve for Outside {
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
             let outside: Vec<SocketAddr> = found.filter(|address| is_outside(address.ip())).collect();
-            match outside.is_empty() {
-                true => Err("it is the coordinator itself".into()),
-                false => Ok(Box::new(outside.into_iter()) as Addrs),
+            if outside.is_empty() {
+                Err("it is the coordinator itself".into())
+            } else {
+                Ok(Box::new(outside.into_iter()) as Addrs)
             }
         })
     }

@@ -112,12 +112,11 @@ impl Call<'_> {
         let now = (self.api.storage.clock)();
         let checked = self.api.storage.backend.read(|blobs| {
             let container = blobs.container(self.account.id, &self.container)?;
-            let (lease, kind) = match self.blob.is_empty() {
-                true => (container.lease.as_ref(), Leased::Container),
-                false => {
-                    let blob = blobs.blob(self.account.id, &self.container, &self.blob)?;
-                    (Blob::lease(blob), Leased::Blob)
-                }
+            let (lease, kind) = if self.blob.is_empty() {
+                (container.lease.as_ref(), Leased::Container)
+            } else {
+                let blob = blobs.blob(self.account.id, &self.container, &self.blob)?;
+                (Blob::lease(blob), Leased::Blob)
             };
             leases::check(lease, Some(named), (kind, false), now).map_err(RefusalCode::Lease)
         });

@@ -34,9 +34,10 @@ pub async fn set(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
 }
 
 pub(crate) fn check_count(policies: usize) -> Result<(), String> {
-    match policies > POLICIES_MAX {
-        true => Err(format!("{policies} policies; a container can have {POLICIES_MAX}.")),
-        false => Ok(()),
+    if policies > POLICIES_MAX {
+        Err(format!("{policies} policies; a container can have {POLICIES_MAX}."))
+    } else {
+        Ok(())
     }
 }
 

@@ -66,12 +66,11 @@ impl Common {
             builder.force_close();
         }
         let empty = request.method() == Method::HEAD || status == StatusCode::NOT_MODIFIED;
-        let response = match empty {
-            true => builder.finish(),
-            false => {
-                let body = error_body(error, &self.request_id, now);
-                builder.content_type("application/xml").body(body)
-            }
+        let response = if empty {
+            builder.finish()
+        } else {
+            let body = error_body(error, &self.request_id, now);
+            builder.content_type("application/xml").body(body)
         };
         self.finish(response)
     }

@@ -138,9 +138,10 @@ impl Decoder {
 
     /// Fails unless the whole body has arrived.
     pub fn end(&self) -> Result<(), Error> {
-        match self.next == Next::Nothing && self.length == self.seen {
-            true => Ok(()),
-            false => Err(bad("It does not have the length that it says.")),
+        if self.next == Next::Nothing && self.length == self.seen {
+            Ok(())
+        } else {
+            Err(bad("It does not have the length that it says."))
         }
     }
 }

@@ -51,9 +51,10 @@ pub fn shown(ask: &Ask<'_>) -> Value {
     let base = batch::base(ask.request);
     // Strip the scheme, because clients prepend `https://`.
     let endpoint = base.split_once("://").map_or(base.as_str(), |(_, host)| host);
-    let scope = match ask.scope.to_ascii_lowercase().contains("/resourcegroups/") {
-        true => ask.scope.clone(),
-        false => ask.scope.replacen("/providers/", "/resourceGroups/lote/providers/", 1),
+    let scope = if ask.scope.to_ascii_lowercase().contains("/resourcegroups/") {
+        ask.scope.clone()
+    } else {
+        ask.scope.replacen("/providers/", "/resourceGroups/lote/providers/", 1)
     };
     json!({
         "id": format!("{scope}/batchAccounts/{name}"), "name": name, "type": "Microsoft.Batch/batchAccounts",

@@ -240,14 +240,15 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     }
     let between = if pool["enableInterNodeCommunication"] == true { "Enabled" } else { "Disabled" };
     set("interNodeCommunication", between.into());
-    let scale = match pool["enableAutoScale"] == true {
-        true => json!({ "autoScale": {
+    let scale = if pool["enableAutoScale"] == true {
+        json!({ "autoScale": {
             "formula": pool["autoScaleFormula"], "evaluationInterval": pool["autoScaleEvaluationInterval"],
-        } }),
-        false => json!({ "fixedScale": {
+        } })
+    } else {
+        json!({ "fixedScale": {
             "targetDedicatedNodes": pool["targetDedicatedNodes"], "targetLowPriorityNodes": pool["targetLowPriorityNodes"],
             "resizeTimeout": pool["resizeTimeout"],
-        } }),
+        } })
     };
     set("scaleSettings", scale);
     if let Some(run) = pool["autoScaleRun"].as_object() {

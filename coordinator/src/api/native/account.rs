@@ -105,9 +105,10 @@ async fn accounts(api: web::Data<BatchApi>) -> HttpResponse {
 /// Applies Azure's rules for account names, which become parts of host names.
 fn check_account_name(name: &str) -> Result<(), Error> {
     let is_good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    match (3..=24).contains(&name.len()) && name.bytes().all(is_good) {
-        true => Ok(()),
-        false => Err(Error::property("name", name, "an account has 3 to 24 small letters and digits")),
+    if (3..=24).contains(&name.len()) && name.bytes().all(is_good) {
+        Ok(())
+    } else {
+        Err(Error::property("name", name, "an account has 3 to 24 small letters and digits"))
     }
 }
 
@@ -126,9 +127,10 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
     let is_new = api.engine.read(|cluster| {
         cluster.account_by_name(&name).is_some_and(|(_, account)| account.keys.first() == Some(&key))
     });
-    match is_new {
-        true => HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) }),
-        false => refuse(&Error::property("name", &name, "there is such an account already")),
+    if is_new {
+        HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
+    } else {
+        refuse(&Error::property("name", &name, "there is such an account already"))
     }
 }
 

@@ -58,11 +58,10 @@ pub(crate) async fn accept(
             |host: &mut HostKey| cluster.nodes_on_host(*host).any(|node| node.account == caller.account);
         snapshot.courier.take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
         results::check_use(cluster, caller, &snapshot.container)?;
-        let checked = match cluster.version() >= ClusterVersion::V11 {
-            true => snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot)),
-            false => {
-                Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)".to_owned())
-            }
+        let checked = if cluster.version() >= ClusterVersion::V11 {
+            snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
+        } else {
+            Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)".to_owned())
         };
         // A coordinator of release 7732dae would drop the member, and so come to another state.
         if cluster.version() < ClusterVersion::V12 {

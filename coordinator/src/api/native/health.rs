@@ -452,9 +452,12 @@ impl CoordinatorReports {
 
     /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced coordinator may keep its vote for a moment.
     fn coordinators(&self, cluster: &Cluster) -> Vec<Coordinator> {
-        let condition = |number: MemberId, peer: &str| match number == self.number {
-            true => Some(self.own.clone()),
-            false => self.told.get(peer).map(|told| told.condition.clone()),
+        let condition = |number: MemberId, peer: &str| {
+            if number == self.number {
+                Some(self.own.clone())
+            } else {
+                self.told.get(peer).map(|told| told.condition.clone())
+            }
         };
         let mut voters: BTreeSet<MemberId> =
             self.raft.iter().filter(|(_, known)| known.is_voter).map(|(number, _)| *number).collect();

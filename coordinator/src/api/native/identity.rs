@@ -119,9 +119,10 @@ fn lasts_ms(wanted: &AccessTokenRequest) -> Result<u64, Error> {
         _ => return Err(Error::property("days", "", "either days or seconds must be given")),
     };
     let most = DAYS_MAX * DAY_MS / unit_ms;
-    match (1..=most).contains(&given) {
-        true => Ok(given * unit_ms),
-        false => Err(Error::property(name, &given.to_string(), format!("must be 1 to {most}"))),
+    if (1..=most).contains(&given) {
+        Ok(given * unit_ms)
+    } else {
+        Err(Error::property(name, &given.to_string(), format!("must be 1 to {most}")))
     }
 }
 

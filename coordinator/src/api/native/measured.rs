@@ -84,14 +84,15 @@ pub async fn of_task(
             Some((host.name.clone(), cluster.host_speaks(host.key, FAULTS_PROTOCOL)))
         });
         let (machine, can_measure) = host.unwrap_or_default();
-        let used = match can_measure {
-            false => Err("its worker is of an earlier release".to_owned()),
-            true => match tokio::time::timeout(MEASURE_WITHIN, hosts.measure(node, key, attempts)).await {
+        let used = if can_measure {
+            match tokio::time::timeout(MEASURE_WITHIN, hosts.measure(node, key, attempts)).await {
                 Ok(Err(files::Error::NodeUnavailable)) | Err(_) => {
                     Err("the machine does not answer".to_owned())
                 }
                 Ok(used) => used.map_err(|error| error.to_string()),
-            },
+            }
+        } else {
+            Err("its worker is of an earlier release".to_owned())
         };
         MachineUse { machine, failure: used.as_ref().err().cloned(), used: used.ok() }
     };

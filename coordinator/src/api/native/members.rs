@@ -340,9 +340,10 @@ async fn maintain(
 ) -> HttpResponse {
     let peer = path.into_inner();
     let at = Timestamp(wanted.at.unwrap_or(0)).min(Timestamp::MAX);
-    let action = match wanted.begins && (wanted.at.is_some() || wanted.reason.is_some()) {
-        true => Action::HostDrainAt { peer: peer.clone(), at, reason: wanted.reason.unwrap_or_default() },
-        false => Action::HostMaintain { peer: peer.clone(), begins: wanted.begins },
+    let action = if wanted.begins && (wanted.at.is_some() || wanted.reason.is_some()) {
+        Action::HostDrainAt { peer: peer.clone(), at, reason: wanted.reason.unwrap_or_default() }
+    } else {
+        Action::HostMaintain { peer: peer.clone(), begins: wanted.begins }
     };
     change(&admin, action, || {
         let nodes = admin.engine.read(|cluster| {

@@ -151,9 +151,10 @@ async fn remove(
         cluster.limits().all(|(known, ..)| known != *name)
             && cluster.shares().any(|(known, _)| known == *name)
     });
-    let action = match is_of_machines {
-        true => Action::LimitEach { name: name.clone(), each: None },
-        false => Action::LimitSet { name: name.clone(), most: None },
+    let action = if is_of_machines {
+        Action::LimitEach { name: name.clone(), each: None }
+    } else {
+        Action::LimitSet { name: name.clone(), most: None }
     };
     propose(&api, account, action, json!({ "removed": *name })).await
 }

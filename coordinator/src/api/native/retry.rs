@@ -52,9 +52,10 @@ async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) 
             retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),
             current: cluster.current_run(job).id.to_string(),
             state: whole.state.into(),
-            terminate_reason: match caller.may_read(cluster, job.id.as_str()) {
-                true => whole.terminate_reason.clone(),
-                false => whole.public_reason(),
+            terminate_reason: if caller.may_read(cluster, job.id.as_str()) {
+                whole.terminate_reason.clone()
+            } else {
+                whole.public_reason()
             },
             active: whole.counts.active,
             running: whole.counts.running,

@@ -28,9 +28,10 @@ pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<Nod
         TaskPlace::Completed { .. } => return Err(Code::TaskCompleted.into()),
         _ => return Err(not_now("The task does not run yet.")),
     };
-    match cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
-        true => Ok(node),
-        false => Err(not_now("The task's worker is of an earlier release; upgrade the worker.")),
+    if cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL)) {
+        Ok(node)
+    } else {
+        Err(not_now("The task's worker is of an earlier release; upgrade the worker."))
     }
 }
 

@@ -65,9 +65,8 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
     let replica = watch.replica.status();
     let facts = watch.tree.hosts().await;
     let leadership = watch.tree.leadership();
-    let disk_trouble = replica.disk_trouble.map(|full| match is_operator {
-        true => format!("the disk is full, {}", full.details()),
-        false => full.to_string(),
+    let disk_trouble = replica.disk_trouble.map(|full| {
+        if is_operator { format!("the disk is full, {}", full.details()) } else { full.to_string() }
     });
     let (pools, jobs) = watch.engine.read(|cluster| {
         let newest = jobs::after(cluster, account, jobs::Order::Newest, None).take(JOBS_MAX);

@@ -257,11 +257,10 @@ impl JobWriter<'_> {
         };
         let is_whole = arrays.peek().is_none() && singles.peek().is_none();
         let ends = !specs.submission.has_more;
-        let spec = match is_whole && ends {
-            true => JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() },
-            false => {
-                JobSpec { is_partial: self.api.engine.version() >= ClusterVersion::V11, ..specs.job.clone() }
-            }
+        let spec = if is_whole && ends {
+            JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() }
+        } else {
+            JobSpec { is_partial: self.api.engine.version() >= ClusterVersion::V11, ..specs.job.clone() }
         };
         let jobs =
             [WholeJob { spec, after: specs.after.clone(), tasks }].into_iter().chain(together).collect();

@@ -126,12 +126,11 @@ pub(super) fn check_signature(
         None => keys.iter().any(|key| is_signed(key)),
         Some(parts) => keys.iter().any(|key| is_signed(&delegation::key(key, &parts))),
     };
-    match is_good {
-        true => Ok(scope),
-        false => {
-            let text = texts.first().map(String::as_str).unwrap_or_default();
-            Err(Denied::Failed(format!("the signature does not match; the server signed `{text}`")))
-        }
+    if is_good {
+        Ok(scope)
+    } else {
+        let text = texts.first().map(String::as_str).unwrap_or_default();
+        Err(Denied::Failed(format!("the signature does not match; the server signed `{text}`")))
     }
 }
 

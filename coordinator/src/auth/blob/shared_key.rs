@@ -91,10 +91,7 @@ pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> S
     text.push('/');
     text.push_str(request.account);
     text.push_str(request.path);
-    let pairs = match plus_is_space {
-        true => query_pairs(request.query),
-        false => query_pairs_literal(request.query),
-    };
+    let pairs = if plus_is_space { query_pairs(request.query) } else { query_pairs_literal(request.query) };
     let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in pairs {
         by_name.entry(name.to_lowercase()).or_default().push(value);

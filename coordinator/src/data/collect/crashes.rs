@@ -441,9 +441,12 @@ impl World {
         let names: Vec<Vec<u8>> = (0..COORDINATORS).map(|n| vec![n as u8]).collect();
         let peers: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         let said: Vec<Holding> = (0..COORDINATORS)
-            .map(|n| match self.coordinators[n].disk.files.contains_key(&id) {
-                true => Holding::Holds,
-                false => Holding::Lacks,
+            .map(|n| {
+                if self.coordinators[n].disk.files.contains_key(&id) {
+                    Holding::Holds
+                } else {
+                    Holding::Lacks
+                }
             })
             .collect();
         if let Verdict::Copy(who) = judge(id, COPIES_DEFAULT, &peers, &said, &[])

@@ -73,9 +73,10 @@ pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
         input.inner.read_exact(&mut hash)?;
         Ok(input.hasher.finalize() == hash)
     };
-    match is_whole().map_err(|error| short(&path, error))? {
-        true => Ok(position),
-        false => Err(Error::Damaged { path, why: "its hash does not match".to_owned() }),
+    if is_whole().map_err(|error| short(&path, error))? {
+        Ok(position)
+    } else {
+        Err(Error::Damaged { path, why: "its hash does not match".to_owned() })
     }
 }
 

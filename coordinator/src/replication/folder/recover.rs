@@ -78,10 +78,11 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         flaws.push(error.to_string());
     }
     let log_folder = root.join("raft/log");
-    let found_log = match log_folder.is_dir() {
-        true => salvage(&FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?)
-            .map_err(io_error(&log_folder))?,
-        false => Salvage::default(),
+    let found_log = if log_folder.is_dir() {
+        salvage(&FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?)
+            .map_err(io_error(&log_folder))?
+    } else {
+        Salvage::default()
     };
     if !found_log.found {
         flaws.push("the log is missing".to_owned());

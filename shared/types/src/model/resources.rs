@@ -133,9 +133,10 @@ impl Mib {
     /// Describes how a task exceeded this limit. Omits the usage unless it is above the limit, because the kernel stops a task at the
     /// limit.
     pub fn exceeded_by(self, used_mib: u64) -> String {
-        match used_mib > self.0 {
-            true => format!("over its {self} of memory: {}", Mib(used_mib)),
-            false => format!("over its {self} of memory"),
+        if used_mib > self.0 {
+            format!("over its {self} of memory: {}", Mib(used_mib))
+        } else {
+            format!("over its {self} of memory")
         }
     }
 }

@@ -123,14 +123,15 @@ impl FromStr for Numbers {
         let mut ranges = text.split(',').map(str::parse).collect::<Result<Vec<Range>, String>>()?;
         ranges.sort_by_key(|range| range.first);
         if let Some(&[one, next]) = ranges.windows(2).find(|pair| pair[1].first <= pair[0].highest()) {
-            return Err(match (next.first - one.first).is_multiple_of(one.step) {
-                true => format!("{} is in two of the ranges", next.first),
-                false => format!(
+            return Err(if (next.first - one.first).is_multiple_of(one.step) {
+                format!("{} is in two of the ranges", next.first)
+            } else {
+                format!(
                     "{} lies between {} and {}; write ranges that follow each other",
                     next.first,
                     one.first,
                     one.highest()
-                ),
+                )
             });
         }
         let ends = text.split([',', '-']).map(|end| parts(end).0.trim());

@@ -2,10 +2,7 @@
 
 /// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax is wrapped in a shell.
 pub fn line(command: &str) -> String {
-    match needs_shell(command) {
-        true => shell_words::join(["/bin/sh", "-c", command]),
-        false => command.to_owned(),
-    }
+    if needs_shell(command) { shell_words::join(["/bin/sh", "-c", command]) } else { command.to_owned() }
 }
 
 /// Splits a command line into words, as nodes do. Returns `None` if a quote is not closed.
@@ -30,9 +27,8 @@ pub fn typed(words: &[String]) -> String {
 
 /// Quotes a command for pasting into a shell, which also interprets `{a,b}` and `!`, unlike nodes.
 pub fn pasted(words: &[String]) -> String {
-    let quoted = |word: &String| match is_plain(word) {
-        true => word.clone(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
+    let quoted = |word: &String| {
+        if is_plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) }
     };
     words.iter().map(quoted).collect::<Vec<_>>().join(" ")
 }

@@ -76,11 +76,12 @@ fn script(process: &Process, task: &TaskSpec) -> String {
             (format!("\"$(command -v bash || echo sh)\" {} ", file(SCRIPT_FILE)), String::new())
         }
     };
-    line + &match process.functions.is_empty() {
-        true => format!("exec {program}\"$@\"{input}"),
-        false => format!(
+    line + &if process.functions.is_empty() {
+        format!("exec {program}\"$@\"{input}")
+    } else {
+        format!(
             "set -- {program}\"$@\"; eval \"set -- ${FUNCTIONS} \\\"\\$@\\\"\"; unset {FUNCTIONS}; exec env \"$@\"{input}"
-        ),
+        )
     }
 }
 

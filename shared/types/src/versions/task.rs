@@ -75,9 +75,12 @@ impl TaskSpec {
         if !task.packages.is_empty() {
             extras.push(TaskExtra::Packages(std::mem::take(&mut task.packages)));
         }
-        extras.extend(task.container.take().map(|container| match container.is_plain() {
-            true => TaskExtra::Container(Box::new(container.settings)),
-            false => TaskExtra::ContainerWith(container),
+        extras.extend(task.container.take().map(|container| {
+            if container.is_plain() {
+                TaskExtra::Container(Box::new(container.settings))
+            } else {
+                TaskExtra::ContainerWith(container)
+            }
         }));
         extras.extend(task.multi_instance.take().map(|settings| {
             let spec::MultiInstance { instances, coordination_command, common_files, .. } = *settings;
@@ -193,9 +196,10 @@ impl From<model::ResourceFile> for ResourceFile {
 fn with_container(files: Vec<model::ResourceFile>, container: Option<Box<Container>>) -> Vec<ResourceFile> {
     let mut files = all(files);
     files.extend(container.map(|container| {
-        let source = match container.is_plain() {
-            true => ResourceSource::Container(Box::new(container.settings)),
-            false => ResourceSource::ContainerWith(container),
+        let source = if container.is_plain() {
+            ResourceSource::Container(Box::new(container.settings))
+        } else {
+            ResourceSource::ContainerWith(container)
         };
         ResourceFile { source, file_path: String::new(), file_mode: model::ResourceFile::DEFAULT_MODE }
     }));

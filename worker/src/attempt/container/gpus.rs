@@ -39,9 +39,10 @@ impl GpuAccess {
             return Ok(files.chain([format!("--env={OF_RUNTIME}=void")]).collect());
         }
         let mut all = vec![format!("--env={OF_RUNTIME}={names}")];
-        match is_podman {
-            true => all.extend(self.names.iter().map(|name| format!("--device={GPU}{name}"))),
-            false => all.push(format!("--gpus=\"device={names}\"")),
+        if is_podman {
+            all.extend(self.names.iter().map(|name| format!("--device={GPU}{name}")))
+        } else {
+            all.push(format!("--gpus=\"device={names}\""))
         }
         Ok(all)
     }

@@ -12,19 +12,17 @@ const NOTHING: Size = Size { cores: 0, memory_mib: 0 };
 
 /// Returns a node's number of cores, as used for its tasks and for billing.
 pub fn cores_of(cluster: &Cluster, node: &NodeRecord, catalogue: &Catalogue) -> u32 {
-    match cluster.is_of_machines(node.pool) {
-        true => node.slots.into(),
-        false => cluster.pool(node.pool).map_or(1, |pool| catalogue.size(&pool.spec.vm_size).cores),
+    if cluster.is_of_machines(node.pool) {
+        node.slots.into()
+    } else {
+        cluster.pool(node.pool).map_or(1, |pool| catalogue.size(&pool.spec.vm_size).cores)
     }
 }
 
 impl Allocator {
     /// Returns the host capacity that each node of the pool uses.
     pub(super) fn size_of(&self, cluster: &Cluster, pool: &PoolRecord) -> Size {
-        match cluster.is_of_machines(pool.key) {
-            true => NOTHING,
-            false => self.catalogue.size(&pool.spec.vm_size),
-        }
+        if cluster.is_of_machines(pool.key) { NOTHING } else { self.catalogue.size(&pool.spec.vm_size) }
     }
 
     /// Resizes one-node-per-machine pools after machines joined or left.

@@ -201,9 +201,10 @@ impl Dispatcher {
     pub(super) fn look_for_successors(&mut self, cluster: &Cluster) {
         for node in std::mem::take(&mut self.dirty) {
             let Some(carrier) = cluster.carrier(node) else { continue };
-            match self.asks.get(&node).is_some_and(|asked| *asked > carrier.record.slots.into()) {
-                true => self.eager.insert(node),
-                false => self.eager.remove(&node),
+            if self.asks.get(&node).is_some_and(|asked| *asked > carrier.record.slots.into()) {
+                self.eager.insert(node)
+            } else {
+                self.eager.remove(&node)
             };
             if beyond_slots(&carrier) > 0
                 && !self.successors.contains_key(&node)

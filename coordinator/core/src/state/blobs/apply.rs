@@ -125,9 +125,10 @@ impl Space {
             BlobAction::ContainerPolicies { name, condition, policies } => {
                 self.change_container(now, name, condition, rows, |rows, key, container| {
                     container.policies.clone_from(policies);
-                    match policies.is_empty() {
-                        true => rows.remove(Table::Container, &[key, 0]),
-                        false => rows.put(Table::Container, &[key, 0], policies),
+                    if policies.is_empty() {
+                        rows.remove(Table::Container, &[key, 0])
+                    } else {
+                        rows.put(Table::Container, &[key, 0], policies)
                     }
                 })
             }
@@ -202,9 +203,10 @@ impl Space {
             leases::change(found.lease().copied(), change, now).map_err(RefusalCode::Lease)?;
         let changed = container.blobs.change(name, |blob| blob.set_lease(lease));
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
-        match blob.extras.is_empty() {
-            true => rows.remove(Table::Blob, &[blob.key, 0]),
-            false => rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name)),
+        if blob.extras.is_empty() {
+            rows.remove(Table::Blob, &[blob.key, 0])
+        } else {
+            rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
         }
         Ok(Outcome::Leased { version: blob.version, seconds })
     }
@@ -415,9 +417,10 @@ impl Space {
         });
         let blob = changed.ok_or(RefusalCode::BlobNotFound)?;
         if had_lease {
-            match blob.extras.is_empty() {
-                true => rows.remove(Table::Blob, &[blob.key, 0]),
-                false => rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name)),
+            if blob.extras.is_empty() {
+                rows.remove(Table::Blob, &[blob.key, 0])
+            } else {
+                rows.put(Table::Blob, &[blob.key, 0], &blob.extras_row(container_key, name))
             }
         }
         rows.put(Table::Blob, &[blob.key], &blob.row(container_key, name));

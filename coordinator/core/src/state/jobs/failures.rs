@@ -184,11 +184,12 @@ impl Cluster {
     pub fn failure_groups(&self, job: JobKey) -> impl Iterator<Item = (u32, &FailureGroup, u64)> {
         self.groups_of_runs(job).filter_map(move |(number, run, group, members)| {
             let superseded = &run.superseded.tasks;
-            let count =
-                match run.record.key == job && !self.retries.contains_key(&job) || superseded.is_empty() {
-                    true => members.len(),
-                    false => members.iter().filter(|task| !superseded.contains(*task)).count(),
-                };
+            let count = if run.record.key == job && !self.retries.contains_key(&job) || superseded.is_empty()
+            {
+                members.len()
+            } else {
+                members.iter().filter(|task| !superseded.contains(*task)).count()
+            };
             (count > 0).then_some((number, group, count as u64))
         })
     }

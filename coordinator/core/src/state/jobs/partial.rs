@@ -16,11 +16,10 @@ const PARTIAL_MS: u64 = 180_000;
 
 /// The deadline by which a new job must receive tasks; `None` if it has no such deadline.
 pub(super) fn first_due(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
-    match spec.is_partial {
-        true => Some(now.plus_ms(PARTIAL_MS)),
-        false => {
-            (spec.on_all_tasks_complete == AllTasksAction::TerminateJob).then(|| now.plus_ms(EMPTY_GRACE_MS))
-        }
+    if spec.is_partial {
+        Some(now.plus_ms(PARTIAL_MS))
+    } else {
+        (spec.on_all_tasks_complete == AllTasksAction::TerminateJob).then(|| now.plus_ms(EMPTY_GRACE_MS))
     }
 }
 

@@ -83,9 +83,10 @@ impl Cluster {
             start.after.extend(on_ends(&job.after));
             let start =
                 self.admit_start(step, StartConditions { if_never: IfNever::Refuse, ..start }, new)?;
-            match self.version() >= ClusterVersion::V11 {
-                true => spec.start = start.for_spec(),
-                false => awaited = for_record(&job.after, start.after),
+            if self.version() >= ClusterVersion::V11 {
+                spec.start = start.for_spec();
+            } else {
+                awaited = for_record(&job.after, start.after);
             }
         }
         let record = JobRecord::new(key, step.account, spec.clone(), Version::default());

@@ -82,9 +82,10 @@ impl Cluster {
         step.event(Event::HostsChanged);
         for node in nodes {
             // Ignore the refusal for a node that is leaving or is already in the requested state.
-            let _ = match begins {
-                true => self.disable_scheduling(step, node, DeallocationOption::TaskCompletion),
-                false => self.enable_scheduling(step, node),
+            let _ = if begins {
+                self.disable_scheduling(step, node, DeallocationOption::TaskCompletion)
+            } else {
+                self.enable_scheduling(step, node)
             };
         }
         Ok(Outcome::Done)

@@ -158,9 +158,10 @@ impl Cluster {
                 );
             }
         };
-        match u64::from(active) + new > u64::from(self.jobs_active_max()) {
-            true => Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into()),
-            false => Ok(()),
+        if u64::from(active) + new > u64::from(self.jobs_active_max()) {
+            Err(RefusalCode::ActiveJobAndScheduleQuotaReached.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -227,9 +228,10 @@ impl Cluster {
     }
 
     fn check_not_removed(&self, person: &str) -> Result<(), Refusal> {
-        match self.is_removed(person) {
-            true => Err(Refusal::new(RefusalCode::PersonalLimitReached).because(removed(person))),
-            false => Ok(()),
+        if self.is_removed(person) {
+            Err(Refusal::new(RefusalCode::PersonalLimitReached).because(removed(person)))
+        } else {
+            Ok(())
         }
     }
 }

@@ -336,10 +336,11 @@ impl Cluster {
         let is_same = [record.spec.target_dedicated, record.spec.target_low_priority]
             == [targets.dedicated, targets.low_priority];
         let lacks = current[0] < targets.dedicated || current[1] < targets.low_priority;
-        let stays = match is_steady {
+        let stays = if is_steady {
             // Retry a failed resize: the missing capacity may be available now.
-            true => is_same && (!lacks || record.resize_errors.is_empty()),
-            false => is_same && record.deallocation == option,
+            is_same && (!lacks || record.resize_errors.is_empty())
+        } else {
+            is_same && record.deallocation == option
         };
         if run.error.is_some() || stays {
             return Ok(Outcome::Done);

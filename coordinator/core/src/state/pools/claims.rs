@@ -127,10 +127,7 @@ impl Cluster {
     pub(in crate::state) fn shift_claim(&mut self, claim: Option<Claim>, comes: bool) {
         let Some(claim) = claim else { return };
         self.supplies.has_released |= !comes;
-        match comes {
-            true => self.supplies.taken.take(&claim),
-            false => self.supplies.taken.give_back(&claim),
-        }
+        if comes { self.supplies.taken.take(&claim) } else { self.supplies.taken.give_back(&claim) }
     }
 
     /// If resources were released, wakes every pool whose tasks wait for resources, because pools share machines and limits.

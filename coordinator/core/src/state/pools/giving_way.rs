@@ -70,9 +70,10 @@ impl Cluster {
         }
         step.node_rows.insert(key);
         step.nodes.insert(key);
-        match was_deallocated {
-            true => self.set_renewal(step, key, NodeTransition::Starting),
-            false => self.forget_renewal(step, key),
+        if was_deallocated {
+            self.set_renewal(step, key, NodeTransition::Starting)
+        } else {
+            self.forget_renewal(step, key)
         }
         step.event(Event::NodeGranted(key));
         Ok(Outcome::Done)

@@ -162,9 +162,10 @@ impl Cluster {
         }
         let pool = self.pools.get_mut(&node.pool).ok_or_else(missing)?;
         let slots = u32::from(node.slots.max(1));
-        let millicores_per_slot = match pool.record.spec.follows_machines {
-            true => 1_000,
-            false => Catalogue::common().size(&pool.record.spec.vm_size).cores.saturating_mul(1_000) / slots,
+        let millicores_per_slot = if pool.record.spec.follows_machines {
+            1_000
+        } else {
+            Catalogue::common().size(&pool.record.spec.vm_size).cores.saturating_mul(1_000) / slots
         };
         pool.nodes.insert(key);
         pool.by_name.insert(node.id.clone(), key);

@@ -74,12 +74,13 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
             Verdict::Complete { exit_code: Some(*exit_code), failure: Some(failure) }
         }
         AttemptOutcome::OverMemory { exit_code, used_mib, limit_mib } => {
-            match task.constraints.is_last_try(task.retry_count) {
-                false => Verdict::Retry,
-                true => Verdict::Complete {
+            if task.constraints.is_last_try(task.retry_count) {
+                Verdict::Complete {
                     exit_code: Some(*exit_code),
                     failure: Some(FailureInfo::over_memory(*used_mib, *limit_mib)),
-                },
+                }
+            } else {
+                Verdict::Retry
             }
         }
         AttemptOutcome::NotStarted(failure) => {
@@ -209,9 +210,10 @@ impl Cluster {
             // An exit can also be an interruption: a task may exit by itself when asked to end, or when another of its nodes is lost.
             let is_interrupted = outcome == PastOutcome::Killed
                 || matches!(outcome, PastOutcome::Exited { .. }) && cause != RestartCause::Failed;
-            let outcome = match is_interrupted && self.version() >= ClusterVersion::V11 {
-                true => PastOutcome::Interrupted(cause),
-                false => outcome,
+            let outcome = if is_interrupted && self.version() >= ClusterVersion::V11 {
+                PastOutcome::Interrupted(cause)
+            } else {
+                outcome
             };
             self.note_past(step, key, node_key, began, end.at.min(step.now), outcome);
         }

@@ -110,9 +110,8 @@ impl Cluster {
     fn count_subtask(&mut self, record: &SubtaskRecord, enter: bool) {
         self.shift_claim(self.subtask_claim(record), enter);
         let hold = record.hold();
-        let change = |set: &mut BTreeSet<TaskKey>| match enter && record.is_open() {
-            true => set.insert(record.key),
-            false => set.remove(&record.key),
+        let change = |set: &mut BTreeSet<TaskKey>| {
+            if enter && record.is_open() { set.insert(record.key) } else { set.remove(&record.key) }
         };
         if let Some(job) = self.jobs.get_mut(&record.job) {
             change(&mut job.open_subtasks);
@@ -202,9 +201,10 @@ impl Cluster {
     /// Whether the node could run a multi-node task of this job if the node were empty.
     pub(in crate::state) fn suits_gangs(&self, job: &Job, node: &Node) -> bool {
         let Some(pool) = self.pool(node.record.pool) else { return false };
-        let is_for_gangs = match pool.spec.follows_machines && self.has_new_claims(job) {
-            true => true,
-            false => node.record.slots == 1 && pool.spec.inter_node_communication,
+        let is_for_gangs = if pool.spec.follows_machines && self.has_new_claims(job) {
+            true
+        } else {
+            node.record.slots == 1 && pool.spec.inter_node_communication
         };
         self.accepts(node)
             && is_for_gangs
@@ -229,9 +229,10 @@ impl Cluster {
         nodes.filter(move |node| {
             let Some(((task, job), node)) = found.zip(self.nodes.get(*node)) else { return false };
             let is_new = self.has_new_claims(job);
-            let has_room = match is_new && self.is_of_machines(node.record.pool) {
-                true => node.load.slots() + u32::from(task.slots) <= node.record.slots.into(),
-                false => Self::is_empty(node),
+            let has_room = if is_new && self.is_of_machines(node.record.pool) {
+                node.load.slots() + u32::from(task.slots) <= node.record.slots.into()
+            } else {
+                Self::is_empty(node)
             };
             let fits = has_room
                 && self.suits_gangs(job, node)

@@ -20,9 +20,10 @@ impl Cluster {
         let host = self.nodes.get(producer.node).and_then(|node| self.hosts.get(&node.record.host));
         let is_its_host = host.is_some_and(|host| host.record.peer == peer);
         let run = self.run_on(producer.node, producer.attempt).filter(Run::accepts_result);
-        match is_its_host && run.is_some_and(|run| run.kind == RunKind::Task) {
-            true => Ok(()),
-            false => Err(RefusalCode::Fenced.into()),
+        if is_its_host && run.is_some_and(|run| run.kind == RunKind::Task) {
+            Ok(())
+        } else {
+            Err(RefusalCode::Fenced.into())
         }
     }
 

@@ -110,9 +110,10 @@ impl Model {
         task.state = State::Completed { success };
         let options =
             task.ties.exit_conditions.as_ref().and_then(|it| options_for(it, end)).unwrap_or_default();
-        let dependency = options.dependency.unwrap_or(match success {
-            true => DependencyAction::Satisfy,
-            false => DependencyAction::Block,
+        let dependency = options.dependency.unwrap_or(if success {
+            DependencyAction::Satisfy
+        } else {
+            DependencyAction::Block
         });
         if dependency == DependencyAction::Satisfy {
             self.satisfied.insert(id);

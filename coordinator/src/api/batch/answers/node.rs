@@ -79,9 +79,10 @@ fn endpoints(pool: &Others, address: &str, login_port: Option<u16>) -> String {
     // `SSHRule` is Azure's name for this endpoint.
     let login = login_port.map(|port| endpoint("SSHRule", &"tcp".into(), &port.into()));
     let endpoints: Vec<Value> = of_pool.chain(login).collect();
-    match endpoints.is_empty() {
-        true => String::new(),
-        false => json!({ "endpointConfiguration": { "inboundEndpoints": endpoints } }).to_string(),
+    if endpoints.is_empty() {
+        String::new()
+    } else {
+        json!({ "endpointConfiguration": { "inboundEndpoints": endpoints } }).to_string()
     }
 }
 

@@ -28,9 +28,10 @@ pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
     }
     let digits: String = text.chars().filter(|c| *c != ' ').map(|c| c.to_ascii_lowercase()).collect();
-    match digits.len() == 40 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => Ok(digits),
-        false => Err(Error::property("thumbprint", text, "it must be 40 hexadecimal digits")),
+    if digits.len() == 40 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        Ok(digits)
+    } else {
+        Err(Error::property("thumbprint", text, "it must be 40 hexadecimal digits"))
     }
 }
 

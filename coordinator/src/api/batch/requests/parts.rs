@@ -128,9 +128,10 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
 pub fn packages(members: &mut Members) -> Result<Vec<PackageReference>, Error> {
     let references = members.objects("applicationPackageReferences").into_iter().map(|mut reference| {
         let application = name(&mut reference, "applicationId", |text| ApplicationId::new(last_of(text)))?;
-        let version = match reference.has("version") {
-            true => Some(name(&mut reference, "version", PackageVersion::new)?),
-            false => None,
+        let version = if reference.has("version") {
+            Some(name(&mut reference, "version", PackageVersion::new)?)
+        } else {
+            None
         };
         Ok(PackageReference { application, version })
     });

@@ -22,9 +22,10 @@ pub(super) async fn find(
     after: Option<&Cursor>,
     most: usize,
 ) -> (Vec<Cursor>, bool) {
-    let mut found = match filter.numbers.is_empty() && filter.ids.is_empty() {
-        true => by_index(engine, caller, filter, after, most + 1).await,
-        false => by_list(engine, caller, filter, after, most + 1).await,
+    let mut found = if filter.numbers.is_empty() && filter.ids.is_empty() {
+        by_index(engine, caller, filter, after, most + 1).await
+    } else {
+        by_list(engine, caller, filter, after, most + 1).await
     };
     let has_more = found.len() > most;
     found.truncate(most);

@@ -172,9 +172,10 @@ impl<'a> Specs<'a> {
                 Box::new(ranges.flat_map(Range::numbers).map(move |number| {
                     let id = format!("{number:0width$}");
                     // Leave a Slurm script's arguments unchanged: the script reads its task number from a variable.
-                    let words = match self.task.spec.is_of_slurm() {
-                        true => command.clone(),
-                        false => command.iter().map(|word| fill_plain(word, &id)).collect(),
+                    let words = if self.task.spec.is_of_slurm() {
+                        command.clone()
+                    } else {
+                        command.iter().map(|word| fill_plain(word, &id)).collect()
                     };
                     self.one(&id, &words, Some((INDEX, &id)), None)
                 }))
