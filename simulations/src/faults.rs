@@ -12,9 +12,9 @@ pub enum Kind {
     HostCrash,
     /// Like `HostCrash`, but the machine never comes back.
     HostDeath,
-    /// The worker process dies and restarts; the keeper (task supervisor) and its tasks keep running.
+    /// The worker process dies and restarts; the keeper and its tasks keep running.
     WorkerRestart,
-    /// The worker process is paused; the keeper (task supervisor) and its tasks keep running.
+    /// The worker process is paused; the keeper and its tasks keep running.
     WorkerPause,
     /// The whole machine freezes.
     HostPause,

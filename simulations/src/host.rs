@@ -1,4 +1,4 @@
-//! A simulated host: a machine with a disk, a keeper (task supervisor) that owns the processes, and a worker that can crash separately.
+//! A simulated host: a machine with a disk, a keeper that owns the processes, and a worker that can crash separately.
 //!
 //! ```text
 //!   crash    machine off: processes, keeper and worker gone, another boot id; of unsynced files only some are left
@@ -66,7 +66,7 @@ struct SavedNodeState {
 #[derive(Debug, Default)]
 struct Disk {
     nodes: BTreeMap<NodeKey, SavedNodeState>,
-    /// Process exits that the keeper (task supervisor) saved to disk.
+    /// Process exits that the keeper saved to disk.
     exits: Vec<Exit>,
 }
 
@@ -353,7 +353,7 @@ impl Host {
         self.worker = Some(worker);
     }
 
-    // ---- the keeper (task supervisor) ----
+    // ---- the keeper ----
 
     fn tell_worker(&self, world: &mut World, timer: worker::Timer) {
         let timer = Timer::Worker { worker: self.workers, timer };

@@ -1,7 +1,7 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
 //! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`, `Reconciliation`, `Session`, `LeaseBook`,
-//! `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper (task supervisor) and processes. Everything
+//! `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper and processes. Everything
 //! random comes from one seed, every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
 //!
 //! ```text

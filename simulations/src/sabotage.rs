@@ -2,7 +2,7 @@
 //!
 //! Production code does not contain these bugs. The simulator injects them by changing the inputs or outputs of the production state
 //! machines: every replica applies [`misread`] commands, and effects on the leader are dropped or duplicated. Bugs in the log, the
-//! connections and the keeper (task supervisor) are single lines in the simulator's own versions of those components.
+//! connections and the keeper are single lines in the simulator's own versions of those components.
 
 use lote_coordinator::state::{Action, Cluster, Command};
 use lote_shared::model::{AccountId, AttemptOutcome, PoolKey};

@@ -1,4 +1,4 @@
-//! Tells the leader how this worker enforces limits and what is wrong with its machine, and tells the keeper (task supervisor) which cores
+//! Tells the leader how this worker enforces limits and what is wrong with its machine, and tells the keeper which cores
 //! are not reserved.
 
 use crate::context::HostContext;

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The context that the host's actors share. It is created when the keeper (task supervisor) connects, and dropped when any part of the
+/// The context that the host's actors share. It is created when the keeper connects, and dropped when any part of the
 /// host fails.
 pub struct HostContext {
     /// The host's display name.
@@ -66,7 +66,7 @@ pub struct HostContext {
 }
 
 impl HostContext {
-    /// Sends a request to the keeper (task supervisor). If the connection is lost, the worker's actors restart and read the keeper's state
+    /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and read the keeper's state
     /// again.
     pub fn ask_keeper(&self, request: Request) {
         if let Err(error) = self.keeper.send(request)

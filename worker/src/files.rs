@@ -105,7 +105,7 @@ pub struct Services {
     pub logins: Option<Arc<Logins>>,
     pub machine: Machine,
     pub folders: Arc<FolderRequests>,
-    /// The directory of the keeper (task supervisor).
+    /// The directory of the keeper.
     pub keeper: PathBuf,
 }
 

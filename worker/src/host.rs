@@ -1,4 +1,4 @@
-//! The host loop, which connects the keeper (task supervisor), the nodes and the leader, and the supervisor that restarts the loop.
+//! The host loop, which connects the keeper, the nodes and the leader, and the supervisor that restarts the loop.
 //!
 //! ```text
 //!  HostSupervisor (thread) ── generation ──► Host loop ── NodeActor × n ── AttemptActor × m
@@ -6,7 +6,7 @@
 //!                              SessionTask ───┘    └─── keeper's events
 //! ```
 //!
-//! A **generation** is everything that lives as long as one connection to the keeper (task supervisor). A lost keeper connection, or a
+//! A **generation** is everything that lives as long as one connection to the keeper. A lost keeper connection, or a
 //! panic in the loop or in a node, drops the whole generation, and the next is rebuilt from the keeper and the disk. Running processes are
 //! adopted with their context; ended ones are collected and reported. Queued tasks and unfinished downloads are missing from the inventory,
 //! so the leader hands them out again. A restart of the worker, a fault in it and an upgrade therefore all work the same way. Failures back
@@ -80,7 +80,7 @@ pub(crate) enum Control {
 /// Why a generation (one run of the worker's actors) ended.
 enum GenerationEnd {
     Stopped,
-    /// The `Worker` handle was dropped; tasks keep running under the keeper (task supervisor).
+    /// The `Worker` handle was dropped; tasks keep running under the keeper.
     Dropped,
     /// A shutdown has ended the tasks and the keeper.
     ShutDown,
@@ -207,7 +207,7 @@ impl Supervisor {
             known_folders: KnownFolders::open(&self.config.data_dir),
             folders: Arc::clone(&self.folders),
         });
-        // Send the current lease deadline, in case the keeper (task supervisor) has just started.
+        // Send the current lease deadline, in case the keeper has just started.
         if let Some(at_ms) = lease.lock().deadline_ms() {
             context.ask_keeper(Request::Deadline { at_ms, lease_ms: 60_000 });
         }
@@ -286,7 +286,7 @@ struct Host {
 }
 
 impl Host {
-    /// Loads the nodes from disk and gives each node its attempts that the keeper (task supervisor) still tracks.
+    /// Loads the nodes from disk and gives each node its attempts that the keeper still tracks.
     fn load(
         &mut self,
         running: Vec<crate::keeper::wire::Running>,
@@ -614,13 +614,13 @@ impl Host {
     }
 }
 
-/// Converts resource usage from the wire format of the keeper (task supervisor) to the model's type.
+/// Converts resource usage from the wire format of the keeper to the model's type.
 fn known_usage(usage: wire::Usage) -> Usage {
     let wire::Usage { user_ms, kernel_ms, reads, writes, read_bytes, written_bytes } = usage;
     Usage { user_ms, kernel_ms, reads, writes, read_bytes, written_bytes }
 }
 
-/// Rebuilds an attempt's task and start time from the data saved with the keeper (task supervisor).
+/// Rebuilds an attempt's task and start time from the data saved with the keeper.
 fn subject(name: AttemptName, kept: SavedAttempt, grant: &NodeGrant) -> Option<(AttemptSubject, u64)> {
     let task = |attempt, job, launch: released::TaskLaunch, part| {
         let launch = launch.join(part, Grant::default());

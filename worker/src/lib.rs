@@ -113,14 +113,14 @@ pub enum Error {
 /// A worker's settings; start from [`WorkerConfig::new`].
 #[derive(Clone)]
 pub struct WorkerConfig {
-    /// The directory for the host's identity, the keeper (task supervisor), the nodes and the chunk cache.
+    /// The directory for the host's identity, the keeper, the nodes and the chunk cache.
     pub data_dir: PathBuf,
     /// The host's display name.
     pub name: String,
     /// The coordinators to try in turn until one accepts this host. Coordinators saved in the data directory are tried too.
     pub coordinators: Vec<Coordinator>,
     pub capacity: HostCapacity,
-    /// The program and first arguments that start the keeper (task supervisor); `--dir <data dir>/keeper` is appended.
+    /// The program and first arguments that start the keeper; `--dir <data dir>/keeper` is appended.
     pub keeper_command: Vec<OsString>,
     /// The network address at which this host's tasks can be reached; shown as the address of its nodes.
     pub address: address::AnnouncedAddress,
@@ -163,7 +163,7 @@ pub struct WorkerConfig {
     pub hooks: hooks::Hooks,
 }
 
-/// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running under the keeper (task supervisor)
+/// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running under the keeper
 /// until the lease expires, and a worker started on the same directory adopts them.
 pub struct Worker {
     control: mpsc::Sender<Control>,
@@ -175,7 +175,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts the keeper (task supervisor), if none runs, and the session with a coordinator. Returns at once; the worker continues on its
+    /// Starts the keeper, if none runs, and the session with a coordinator. Returns at once; the worker continues on its
     /// own thread. Must be called on a tokio runtime, which runs the network.
     ///
     /// The coordinators must admit this host's peer id ([`Worker::peer`], the id of [`WorkerConfig::identity`]).
@@ -329,7 +329,7 @@ impl Worker {
         self.network.peer()
     }
 
-    /// Ends every task within `grace` and stops the keeper (task supervisor). The tasks are reported as lost, so they run again elsewhere
+    /// Ends every task within `grace` and stops the keeper. The tasks are reported as lost, so they run again elsewhere
     /// without using up a retry.
     pub async fn shutdown(mut self, grace: Duration) {
         let (done, stopped) = oneshot::channel();

@@ -2,7 +2,7 @@
 //! which sends them.
 //!
 //! The queue lives until the host's actors restart. It records which message carries each attempt's final report. When the leader
-//! acknowledges that message, the node is informed and lets the keeper (task supervisor) discard the exit record.
+//! acknowledges that message, the node is informed and lets the keeper discard the exit record.
 
 use lote_shared::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,

@@ -2,7 +2,7 @@
 //! breaks, and reconnects. [`crate::search`] chooses which coordinator to try.
 //!
 //! One task runs the session, and restarts with the host's actors. It makes no decisions about nodes: it forwards handshakes and messages
-//! to the host in order, through a bounded channel. Renewed lease deadlines go directly to the keeper (task supervisor).
+//! to the host in order, through a bounded channel. Renewed lease deadlines go directly to the keeper.
 
 use crate::attempt::own::Home;
 use crate::clock::Clock;

@@ -1,6 +1,6 @@
 //! The terminals of this host's tasks, and their viewers: the connections that show them to people.
 //!
-//! The keeper (task supervisor) holds the descriptors, so tasks do not notice a restart of the worker. Without a viewer the program in a
+//! The keeper holds the descriptors, so tasks do not notice a restart of the worker. Without a viewer the program in a
 //! terminal keeps running, and its last output is kept ([`screen`]). With viewers, the slowest viewer throttles the output.
 
 mod screen;
@@ -55,7 +55,7 @@ pub struct Terminals {
 }
 
 impl Terminals {
-    /// Tracks the terminals of the keeper (task supervisor) in this directory. Needs a tokio runtime to read them.
+    /// Tracks the terminals of the keeper in this directory. Needs a tokio runtime to read them.
     pub fn new(keeper: PathBuf) -> Terminals {
         Terminals { keeper, runtime: Handle::current(), open: Arc::default() }
     }
@@ -65,7 +65,7 @@ impl Terminals {
         let signal: Signal = Box::new(signal);
         let terminal = match self.open.lock().entry(key.clone()) {
             std::collections::btree_map::Entry::Occupied(known) => {
-                // Replace the callback, because the worker has reconnected to the keeper (task supervisor).
+                // Replace the callback, because the worker has reconnected to the keeper.
                 *known.get().signal.lock() = signal;
                 return;
             }

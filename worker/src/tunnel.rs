@@ -25,7 +25,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 pub struct TunnelTargets {
     pub roots: Roots,
     pub terminals: Terminals,
-    /// The directory of the keeper (task supervisor).
+    /// The directory of the keeper.
     pub keeper: std::path::PathBuf,
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 const PREFIX: &str = "lote-";
 /// The marker file that the owning process locks. A folder without this file is never removed.
 const MARK: &str = "temporary";
-/// Poll interval while the keeper (task supervisor process) of a killed cluster ends its tasks.
+/// Poll interval while the keeper of a killed cluster ends its tasks.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// Maximum number of polls while waiting for that process to exit.
 const LOOKS: u32 = 400;

@@ -422,7 +422,7 @@ fn capacity(cores: u32) -> HostCapacity {
     }
 }
 
-/// The command that starts the keeper (task supervisor process), which is this same binary.
+/// The command that starts the keeper, which is this same binary.
 pub fn keeper_command() -> anyhow::Result<Vec<OsString>> {
     let program = std::env::current_exe().context("finding this program to start keepers with")?;
     Ok(vec![program.into(), "keeper".into()])

@@ -1,4 +1,4 @@
-//! A host's simulated keeper (task supervisor). It follows the real keeper's rules, but its processes are simulated.
+//! A host's simulated keeper. It follows the real keeper's rules, but its processes are simulated.
 //!
 //! The keeper survives a crash of its worker, but not a power loss, which also loses some unacknowledged exits. At the lease deadline that
 //! the worker last set, the keeper kills all processes that must not outlive the lease, without the worker's help.
@@ -75,7 +75,7 @@ pub struct Keeper<C> {
 }
 
 impl<C: Clone> Keeper<C> {
-    /// Creates a task supervisor with no running processes. `found` holds the exits that were saved on disk.
+    /// Creates a keeper with no running processes. `found` holds the exits that were saved on disk.
     pub fn new(found: Vec<Exit>) -> Keeper<C> {
         let exits = found.into_iter().map(|exit| (exit.attempt, (exit, None))).collect();
         Keeper { running: LiteMap::new(), exits, deadline_ms: None, is_shutting_down: false }

@@ -38,7 +38,7 @@ impl Lifetime {
         Lifetime { run_ms, exit_code, term_ms, slots }
     }
 
-    /// Makes the process run until it is killed, which is how the keeper (task supervisor) sees a coordination command.
+    /// Makes the process run until it is killed, which is how the keeper sees a coordination command.
     pub fn without_end(self) -> Lifetime {
         Lifetime { run_ms: None, ..self }
     }

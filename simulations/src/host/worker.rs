@@ -1,7 +1,7 @@
 //! The simulated worker process: drives `NodeMachine` and `AttemptMachine`, and runs the host's end of the session.
 //!
 //! The worker searches for the leader as the real one does ([`Search`]), sends a `Hello` message with its inventory,
-//! and follows the leader's orders. After a crash the next worker recovers from the keeper (task supervisor: processes,
+//! and follows the leader's orders. After a crash the next worker recovers from the keeper (processes,
 //! exits, contexts) and the node journals.
 
 mod download;
@@ -45,7 +45,7 @@ pub enum Timer {
     /// An acknowledgement to the leader is due.
     Acknowledge(SessionId),
     Exited(Exit),
-    /// The keeper (task supervisor) refused to start the attempt, because the host's lease has expired.
+    /// The keeper refused to start the attempt, because the host's lease has expired.
     Refused(AttemptRef),
     NodeTime(NodeKey),
     Directories(NodeKey),
@@ -83,7 +83,7 @@ impl From<NodeMachine> for Node {
     }
 }
 
-/// Attempt data that a worker stores with the keeper (task supervisor), so that a restarted worker can adopt the attempt.
+/// Attempt data that a worker stores with the keeper, so that a restarted worker can adopt the attempt.
 #[derive(Debug, Clone)]
 pub struct Context {
     node: NodeKey,
@@ -183,7 +183,7 @@ impl Worker {
         Now { ms, time }
     }
 
-    /// Restores nodes and attempts from the disk and the keeper (task supervisor), then searches for the leader.
+    /// Restores nodes and attempts from the disk and the keeper, then searches for the leader.
     pub fn start(&mut self, bench: &mut WorkerEnvironment) {
         let now = self.now(bench);
         for (node, memory) in bench.host.disk.nodes.clone() {

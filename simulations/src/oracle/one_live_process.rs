@@ -1,6 +1,6 @@
 //! Checks that two processes of one task never run at the same time, and that no host uses more slots than it has.
 //!
-//! A process on a frozen machine does not count until the machine resumes. By then the keeper (task supervisor) has killed the process if
+//! A process on a frozen machine does not count until the machine resumes. By then the keeper has killed the process if
 //! the lease has expired. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
 
 use crate::numbered::of_number;

@@ -2,7 +2,7 @@
 //! members believe that they lead.
 //!
 //! The simulation has one host, with a process that never ends by itself. The host asks the current leader to renew its lease, and the
-//! host's keeper (task supervisor) kills the process when the lease expires. Each leader keeps a [`LeaseBook`]. When the book shows the
+//! host's keeper kills the process when the lease expires. Each leader keeps a [`LeaseBook`]. When the book shows the
 //! host as lost, the leader proposes `HostLost`; once that entry is applied, the task may run elsewhere.
 
 use super::bug::Bug;
@@ -105,7 +105,7 @@ impl Tenant {
         self.follow(effects);
     }
 
-    /// Schedules the timers that the keeper (task supervisor) requests.
+    /// Schedules the timers that the keeper requests.
     fn follow(self: &Arc<Self>, effects: keeper::Effects) {
         for effect in effects {
             let keeper::Effect::At(at_ms, timer) = effect else { continue };

@@ -2,7 +2,7 @@
 //!
 //! Each attempt has one actor, on the host's own thread. Disk work goes to the blocking pool; transfers are futures. Every step runs under
 //! `catch_unwind`, so a panic only ends this attempt, as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is
-//! stored with the keeper (task supervisor).
+//! stored with the keeper.
 
 mod admission;
 mod ending;
@@ -180,7 +180,7 @@ impl AttemptActor {
         Some(actor)
     }
 
-    /// Creates the actor for an attempt whose process survived a restart of the worker under the keeper (task supervisor).
+    /// Creates the actor for an attempt whose process survived a restart of the worker under the keeper.
     pub fn adopt(
         host: Arc<HostContext>,
         node: Arc<NodeContext>,

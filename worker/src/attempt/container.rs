@@ -1,6 +1,6 @@
 //! Tasks in containers (`pools-and-nodes.md` §14): wraps the command in a call of the host's runtime, podman or docker.
 //!
-//! The keeper (task supervisor) starts the runtime like any task, and the runtime forwards signals. The runtime's child processes have the
+//! The keeper starts the runtime like any task, and the runtime forwards signals. The runtime's child processes have the
 //! attempt's marker variable in their environment, so the keeper finds and ends them all. The file to which the runtime writes the
 //! container's id shows whether a container was created at all.
 

@@ -1,7 +1,7 @@
 //! The coordination command of a task that runs on several nodes (`task-execution.md` §13): the command must return, and its background
 //! processes must live until the task ends.
 //!
-//! When an attempt's main process exits, the keeper (task supervisor) ends its other processes. So the main process here is a shell that
+//! When an attempt's main process exits, the keeper ends its other processes. So the main process here is a shell that
 //! runs the command, creates a marker file if it returns 0, and suspends itself. The keeper then treats the attempt like any running one:
 //! an expired lease or a kill ends it, and a restarted worker finds the attempt and its marker file again.
 

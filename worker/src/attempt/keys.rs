@@ -1,4 +1,4 @@
-//! The keys that identify attempts to the keeper (task supervisor).
+//! The keys that identify attempts to the keeper.
 
 use lote_shared::model::{AttemptRef, NodeKey};
 
@@ -9,7 +9,7 @@ pub enum AttemptName {
     Start(u32),
 }
 
-/// Returns the key that identifies an attempt to the keeper (task supervisor): `<node>/<task>#<attempt>` or `<node>/start#<run>`.
+/// Returns the key that identifies an attempt to the keeper: `<node>/<task>#<attempt>` or `<node>/start#<run>`.
 pub fn key(node: NodeKey, name: AttemptName) -> String {
     match name {
         AttemptName::Task(attempt) => format!("{node}/{attempt}"),

@@ -9,7 +9,7 @@
 //! An attempt that has to wait for a prolog or a check of its machine begins one step earlier, in `Admitting`.
 //!
 //! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the effects out and feeds the results back;
-//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper (task supervisor) holds the
+//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper holds the
 //! process and the attempt's saved data, and [`AttemptMachine::adopt`] starts again from these.
 
 use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
@@ -71,7 +71,7 @@ pub enum ProcessEnd {
     },
     /// The task's container could not be created.
     NoContainer(FailureInfo),
-    /// The keeper (task supervisor) died, and the process with it.
+    /// The keeper died, and the process with it.
     KeeperLost,
     /// The process was ended because the machine shuts down.
     ShutDown {
@@ -451,7 +451,7 @@ impl AttemptMachine {
             | (Cause::Asked, Some(ending @ Ending::ShutDown)) => {
                 return self.finish(outcome_of(ending, Some(exit_code)), survivors);
             }
-            // Count this as a timeout: without a worker, the keeper (task supervisor) enforces the time limit of attempts that outlive the
+            // Count this as a timeout: without a worker, the keeper enforces the time limit of attempts that outlive the
             // lease.
             (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
                 Ended::WallClock(Some(exit_code))

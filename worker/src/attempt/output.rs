@@ -2,7 +2,7 @@
 //!
 //! A task with a `Process` opens its files itself (the keeper's `setup`). The files of `outputTo`, from the Azure Batch API, are opened twice.
 //! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
-//! because the keeper (task supervisor) creates files only in the task's directory.
+//! because the keeper creates files only in the task's directory.
 
 use crate::beneath::open_without_magic;
 use crate::user_process;

@@ -1,4 +1,4 @@
-//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper (task supervisor) starts it with. Pure.
+//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper starts it with. Pure.
 
 use lote_keeper::process::{ProcessSpec, UserSetup};
 use lote_shared::model::OutputTo;

@@ -9,7 +9,7 @@ use lote_shared::versions::process::to_shell_line;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The data that a restarted worker needs to adopt an attempt; the keeper (task supervisor) stores it. It uses the format of the older
+/// The data that a restarted worker needs to adopt an attempt; the keeper stores it. It uses the format of the older
 /// releases, because the worker may be downgraded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SavedAttempt {

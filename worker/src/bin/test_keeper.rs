@@ -1,4 +1,4 @@
-//! The keeper (task supervisor) alone, as this crate's tests start it: `lote-test-keeper --dir D`.
+//! The keeper alone, as this crate's tests start it: `lote-test-keeper --dir D`.
 
 use std::path::Path;
 use std::process::ExitCode;

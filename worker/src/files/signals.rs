@@ -1,4 +1,4 @@
-//! Sends a user's signal to a task through the keeper (task supervisor), or to the task's Slurm steps through their pipes.
+//! Sends a user's signal to a task through the keeper, or to the task's Slurm steps through their pipes.
 
 use super::{Root, Served};
 use crate::keeper::wire::Request;

@@ -1,7 +1,6 @@
 //! The actor that runs one node: carries out the effects of [`NodeMachine`], and is the parent of the node's attempts.
 //!
-//! Every step runs under `catch_unwind`. After a panic the host drops all its actors and rebuilds them from the disk and the keeper (task
-//! supervisor). Running task processes are not affected.
+//! Every step runs under `catch_unwind`. After a panic the host drops all its actors and rebuilds them from the disk and the keeper. Running task processes are not affected.
 
 use super::journal::NodeJournal;
 use super::log::NodeLog;
@@ -95,7 +94,7 @@ pub struct Inventory;
 #[rtype(result = "bool")]
 pub struct IsQuiet;
 
-/// An attempt from before a restart of the worker, recovered from the keeper (task supervisor).
+/// An attempt from before a restart of the worker, recovered from the keeper.
 #[derive(Debug)]
 pub struct Adopted {
     pub subject: AttemptSubject,
@@ -235,7 +234,7 @@ impl NodeActor {
         }
     }
 
-    /// Tells the keeper (task supervisor) that it may discard this attempt's exit record.
+    /// Tells the keeper that it may discard this attempt's exit record.
     fn forget(&self, name: AttemptName) {
         self.host.ask_keeper(Request::Acknowledge { key: key(self.node(), name) });
     }

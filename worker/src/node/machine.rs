@@ -11,7 +11,7 @@
 //! the time, and carries out the effects in order.
 //!
 //! After a restart of the worker, the actor rebuilds the machine from the grant and records in `node::journal`, and passes it the attempts
-//! that the keeper (task supervisor) still has. Queued attempts are lost; the leader detects that from the inventory.
+//! that the keeper still has. Queued attempts are lost; the leader detects that from the inventory.
 
 mod deferred;
 mod disk;

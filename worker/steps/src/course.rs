@@ -26,7 +26,7 @@ pub struct EndingRules {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignalSender {
-    /// The keeper (the worker's task supervisor process) has sent the signal to all of the job's processes on this machine.
+    /// The keeper has sent the signal to all of the job's processes on this machine.
     Keeper,
     /// `scancel` has sent the signal through the step's pipe.
     Cluster,

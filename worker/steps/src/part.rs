@@ -155,7 +155,7 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the out-of-memory marker that the task supervisor (`lote keeper`) writes. After a kill by the kernel, the marker appears a moment
+/// Reads the out-of-memory marker that the keeper writes. After a kill by the kernel, the marker appears a moment
 /// later.
 fn over_memory() -> Option<OverMemory> {
     thread::sleep(MARK_WITHIN);

@@ -192,7 +192,7 @@ impl Loop {
                 }
             }
             1 => {
-                // The host's lease expired, and the keeper (task supervisor) killed all tasks on the host.
+                // The host's lease expired, and the keeper killed all tasks on the host.
                 let _ = self.act(Action::HostUnknown { host });
                 let _ = self.act(Action::HostLost { host });
                 let boot = self.w.cluster.host(host).expect("a host").boot.0;

@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostCondition {
-    /// Whether the kernel enforces tasks' memory and core limits. Otherwise the task supervisor (keeper) measures each task's memory and
+    /// Whether the kernel enforces tasks' memory and core limits. Otherwise the keeper measures each task's memory and
     /// sets its CPU affinity.
     pub has_kernel_limits: bool,
     /// Whether the kernel can block a task's access to the GPUs that it has not requested.
     pub has_gpu_filter: bool,
-    /// Whether the task supervisor process (keeper) runs an earlier release than the worker.
+    /// Whether the keeper runs an earlier release than the worker.
     pub has_old_keeper: bool,
     /// The number of GPUs that can be assigned to tasks.
     pub usable_gpus: u32,

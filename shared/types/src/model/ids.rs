@@ -273,7 +273,7 @@ define_key!(
     Attempt, u32
 );
 define_key!(
-    /// A random id, renewed whenever a worker's task supervisor (keeper) starts with no running tasks. It distinguishes a restart of the
+    /// A random id, renewed whenever a worker's keeper starts with no running tasks. It distinguishes a restart of the
     /// worker process (same id) from a loss of its tasks (new id).
     BootId, u64
 );

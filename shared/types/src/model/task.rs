@@ -199,7 +199,7 @@ pub enum AttemptOutcome {
     WallClock { exit_code: Option<i32> },
     /// The attempt was ended at a coordinator's request.
     Killed { exit_code: Option<i32> },
-    /// The node lost the attempt through no fault of the task: the node restarted, its task supervisor (keeper) died, or its software
+    /// The node lost the attempt through no fault of the task: the node restarted, its keeper died, or its software
     /// failed.
     Lost { reason: String },
     /// The attempt used more memory than it had requested, and was ended.

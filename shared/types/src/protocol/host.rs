@@ -51,7 +51,7 @@ pub enum Answer {
 pub struct Hello {
     /// The host's machine name, for display only.
     pub name: String,
-    /// An id that changes whenever the host's task supervisor (keeper) starts afresh, with no tasks running.
+    /// An id that changes whenever the host's keeper starts afresh, with no tasks running.
     pub boot: BootId,
     pub capacity: HostCapacity,
     /// Version of the `lote` binary, for display only.

@@ -1,6 +1,6 @@
 //! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script, umask, limits and output files.
 //!
-//! From cluster version 11 on. Workers and task supervisors (keepers) of older releases get a shell line that does the same
+//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the same
 //! ([`crate::versions::process`]).
 
 use super::folder::SameFolder;

@@ -1,6 +1,6 @@
 //! A task's [`Process`] in the form of older releases: a shell line around the command, and variables.
 //!
-//! This is the only converter. The leader uses it for older workers, a worker for an older task supervisor (keeper), and a coordinator for
+//! This is the only converter. The leader uses it for older workers, a worker for an older keeper, and a coordinator for
 //! tasks that it stores below cluster version 11.
 
 use crate::model::{EnvironmentSetting, OutputTo};

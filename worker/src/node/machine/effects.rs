@@ -103,7 +103,7 @@ pub enum Effect {
         of_slurm: Vec<SmolStr>,
     },
     Remember(Vec<Note>),
-    /// The leader needs no further reports of these attempts, so the keeper (task supervisor) may discard their exit records.
+    /// The leader needs no further reports of these attempts, so the keeper may discard their exit records.
     Forget(Vec<AttemptRef>),
     /// Remove the node's root; answered by [`NodeMachine::on_wiped`].
     Wipe,

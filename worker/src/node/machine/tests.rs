@@ -251,7 +251,7 @@ fn the_ask_follows_the_length_of_tasks() {
     bench.tick(171, &["ask 2"]);
 }
 
-/// Found by the simulator (slow-log, seed 379): a lease had expired, the keeper (task supervisor) refused the queued attempts, and the node
+/// Found by the simulator (slow-log, seed 379): a lease had expired, the keeper refused the queued attempts, and the node
 /// asked for 202 slots' worth of 1.5 s tasks while other nodes were idle.
 #[test]
 fn attempts_that_were_refused_or_killed_do_not_make_tasks_look_short() {

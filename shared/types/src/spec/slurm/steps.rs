@@ -59,7 +59,7 @@ pub enum StepCause {
     Memory,
 }
 
-/// The record that a job exceeded its memory on one machine. The task supervisor (keeper) writes it to a file in the task's directory.
+/// The record that a job exceeded its memory on one machine. The keeper writes it to a file in the task's directory.
 /// `srun` copies the file to the first machine, whose worker reports the job's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
