@@ -1,5 +1,6 @@
-//! Names this build by its version, commit and commit date: `0.2.0+430dd06.20261222`, with `.changed` appended if the sources have
-//! uncommitted changes. Without git, as in a source archive, the name is only the version.
+//! Names this build by its version, commit and commit date: `0.2.0+430dd06.20261222`, with
+//! `.changed` appended if the sources have uncommitted changes. Without git, as in a source
+//! archive, the name is only the version.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,12 +16,15 @@ fn main() {
 
 fn name() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    // Use git only if it tracks this file: a source archive may be unpacked inside another project's repository.
+    // Use git only if it tracks this file: a source archive may be unpacked inside another
+    // project's repository.
     if git(&["ls-files", "--error-unmatch", "build.rs"]).is_none() {
         return version.to_owned();
     }
-    // Rebuild when the reflog changes, i.e. when HEAD moves. Skip a missing reflog, which Cargo would always treat as changed.
-    let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
+    // Rebuild when the reflog changes, i.e. when HEAD moves. Skip a missing reflog, which Cargo
+    // would always treat as changed.
+    let moves =
+        git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|path| Path::new(path).exists());
     moves.iter().for_each(|path| println!("cargo::rerun-if-changed={path}"));
     let Some(commit) = git(&["log", "-1", "--format=%h.%cd", "--date=format-local:%Y%m%d"]) else {
         return version.to_owned();

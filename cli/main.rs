@@ -13,7 +13,9 @@ const OTHERS: [(&str, &[u8]); 4] = [
 ];
 
 fn files(folder: &'static Dir<'static>, found: &mut Vec<(String, &'static [u8])>) {
-    found.extend(folder.files().map(|file| (format!("docs/{}", file.path().display()), file.contents())));
+    found.extend(
+        folder.files().map(|file| (format!("docs/{}", file.path().display()), file.contents())),
+    );
     folder.dirs().for_each(|below| files(below, found));
 }
 

@@ -4,7 +4,8 @@ use std::process::Command;
 
 #[test]
 fn a_build_is_named_by_version_commit_and_day() {
-    let told = Command::new(env!("CARGO_BIN_EXE_lote")).arg("--version").output().expect("it starts");
+    let told =
+        Command::new(env!("CARGO_BIN_EXE_lote")).arg("--version").output().expect("it starts");
     let told = String::from_utf8_lossy(&told.stdout);
     let name = told.trim().strip_prefix("lote ").expect("the program, and its build");
     assert!(name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_graphic()), "{name}");

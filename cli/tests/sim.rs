@@ -16,8 +16,17 @@ fn run(arguments: &[&str]) -> Output {
 
 #[test]
 fn the_simulator_gets_all_arguments_as_they_were() {
-    let told =
-        run(&["--log", "info", "sim", "run", "my scenario.toml", "--set", "job.tasks=3", "--plant", "any"]);
+    let told = run(&[
+        "--log",
+        "info",
+        "sim",
+        "run",
+        "my scenario.toml",
+        "--set",
+        "job.tasks=3",
+        "--plant",
+        "any",
+    ]);
     let arguments = "<--log><info><sim><run><my scenario.toml><--set><job.tasks=3><--plant><any>";
     assert_eq!(String::from_utf8_lossy(&told.stdout), arguments, "{told:?}");
     assert_eq!(told.status.code(), Some(3), "what it ends with is what we end with");

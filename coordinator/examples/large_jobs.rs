@@ -1,11 +1,14 @@
-//! Measures how a job of a million tasks delays other clients: `cargo xtask bench large-jobs`. Runs one coordinator with its real log,
-//! flushes and on-disk state, without HTTP and without hosts. A second client patches another job every few milliseconds while the large
-//! job is added, disabled or deleted, while a parent task releases a million dependents, or while a hundred thousand tasks wait for a range
-//! of a million. The output compares the latency of these patches with their latency on an idle coordinator.
+//! Measures how a job of a million tasks delays other clients: `cargo xtask bench large-jobs`. Runs
+//! one coordinator with its real log, flushes and on-disk state, without HTTP and without hosts. A
+//! second client patches another job every few milliseconds while the large job is added, disabled
+//! or deleted, while a parent task releases a million dependents, or while a hundred thousand tasks
+//! wait for a range of a million. The output compares the latency of these patches with their
+//! latency on an idle coordinator.
 //!
-//! Arguments: tasks in the large job (1 000 000), tasks that wait for the whole range (100 000), and the parts to run (default: all). The
-//! parts are `tasks` (added individually, disabled, deleted), `array` (the same, added as one array), `parent` and `range` (both use
-//! arrays, which are faster to add).
+//! Arguments: tasks in the large job (1 000 000), tasks that wait for the whole range (100 000),
+//! and the parts to run (default: all). The parts are `tasks` (added individually, disabled,
+//! deleted), `array` (the same, added as one array), `parent` and `range` (both use arrays, which
+//! are faster to add).
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lote_coordinator::clock::monotonic;
@@ -13,8 +16,8 @@ use lote_coordinator::engine::Engine;
 use lote_coordinator::replication::{Config, open};
 use lote_coordinator::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
 use lote_coordinator::state::testing::{
-    ACCOUNT, admit_worker, capacity, exited, host_joined, job_id, job_spec, pool_id, pool_spec, task_add,
-    task_id,
+    ACCOUNT, admit_worker, capacity, exited, host_joined, job_id, job_spec, pool_id, pool_spec,
+    task_add, task_id,
 };
 use lote_coordinator::state::version::NEWEST;
 use lote_coordinator::state::{Action, Outcome};
@@ -47,7 +50,10 @@ async fn propose(engine: &Engine, action: Action) -> Result<Outcome, Failure> {
 }
 
 /// Proposes all `actions`, up to `IN_FLIGHT` at a time.
-async fn propose_all(engine: &Engine, actions: impl Iterator<Item = Action>) -> Result<(), Failure> {
+async fn propose_all(
+    engine: &Engine,
+    actions: impl Iterator<Item = Action>,
+) -> Result<(), Failure> {
     let mut under_way = FuturesUnordered::new();
     for action in actions {
         under_way.push(propose(engine, action));
@@ -78,7 +84,8 @@ fn of_job(id: &str, priority: i16) -> Action {
     Action::JobPatch { job: job_id(id), condition: Condition::default(), patch }
 }
 
-/// Runs `work` while the second client writes. Prints the duration of `work` and the latency of the writes.
+/// Runs `work` while the second client writes. Prints the duration of `work` and the latency of the
+/// writes.
 async fn beside(
     engine: &Engine,
     what: &str,
@@ -107,11 +114,15 @@ async fn beside(
     result?;
     times.sort_by(f64::total_cmp);
     let at = |part: f64| {
-        times.get(((times.len() as f64 * part) as usize).min(times.len() - 1)).copied().unwrap_or(0.0)
+        times
+            .get(((times.len() as f64 * part) as usize).min(times.len() - 1))
+            .copied()
+            .unwrap_or(0.0)
     };
     let verdict = if at(0.99) <= GOAL_P99_MS { "" } else { "  above the goal" };
     println!(
-        "{what:<44}{took:>8.1} s   {:>6} writes of others   p50 {:>7.2}   p99 {:>7.2}   most {:>8.2} ms{verdict}",
+        "{what:<44}{took:>8.1} s   {:>6} writes of others   p50 {:>7.2}   p99 {:>7.2}   most \
+         {:>8.2} ms{verdict}",
         times.len(),
         at(0.5),
         at(0.99),
@@ -127,12 +138,20 @@ fn numbered(from: u64, count: u64) -> Vec<TaskAdd> {
 fn adds(job: &str, count: u64) -> impl Iterator<Item = Action> {
     let job = job_id(job);
     let tasks = move |call: u64| numbered(call * 100 + 1, 100.min(count - call * 100));
-    (0..count.div_ceil(100)).map(move |call| Action::TasksAdd { job: job.clone(), tasks: tasks(call) })
+    (0..count.div_ceil(100))
+        .map(move |call| Action::TasksAdd { job: job.clone(), tasks: tasks(call) })
 }
 
 /// Adds `count` tasks, numbered from `first`, as one array and expands the array completely.
-async fn add_array(engine: &Engine, job: &str, first: u64, count: u64, on: DependsOn) -> Result<(), Failure> {
-    let numbers = SteppedRange { first: u32::try_from(first)?, step: 1, count: u32::try_from(count)? };
+async fn add_array(
+    engine: &Engine,
+    job: &str,
+    first: u64,
+    count: u64,
+    on: DependsOn,
+) -> Result<(), Failure> {
+    let numbers =
+        SteppedRange { first: u32::try_from(first)?, step: 1, count: u32::try_from(count)? };
     let ties = TaskTies { depends_on: on, exit_conditions: None };
     let array = Box::new(TaskArray { numbers, task: TaskAdd { ties, ..task_add("any") } });
     propose(engine, Action::ArrayAdd { job: job_id(job), array }).await?;
@@ -154,15 +173,20 @@ async fn node(engine: &Engine) -> Result<NodeKey, Failure> {
     propose(engine, Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 256)) }).await?;
     propose(engine, admit_worker("peer")).await?;
     let presented = host_joined("peer", "host", 1, capacity(4));
-    let Outcome::HostJoined(host) = propose(engine, presented).await? else { return Err("no host".into()) };
-    let pool = engine.read(|cluster| cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key));
+    let Outcome::HostJoined(host) = propose(engine, presented).await? else {
+        return Err("no host".into());
+    };
+    let pool =
+        engine.read(|cluster| cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key));
     let grant = Action::NodeGrant {
         pool: pool.ok_or("no pool")?,
         host,
         node_id: "tvm-1_1-20231114t221320z".to_owned(),
         dedicated: true,
     };
-    let Outcome::NodeGranted(node) = propose(engine, grant).await? else { return Err("no node".into()) };
+    let Outcome::NodeGranted(node) = propose(engine, grant).await? else {
+        return Err("no node".into());
+    };
     for phase in [NodePhase::Starting, NodePhase::Ready] {
         let action = Action::NodeReport { node, phase, start_task: None, errors: Vec::new() };
         propose(engine, action).await?;
@@ -191,8 +215,9 @@ fn ready(engine: &Engine, job: &str) -> Vec<TaskKey> {
         let job = cluster.job_by_id(ACCOUNT, &job_id(job)).map(|job| job.key);
         let pool = cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key);
         let view = pool.and_then(|pool| cluster.pool_ready(pool));
-        let tasks =
-            job.zip(view).map(|(job, view)| view.tasks(job).flat_map(|(_, tasks)| tasks.iter()).collect());
+        let tasks = job
+            .zip(view)
+            .map(|(job, view)| view.tasks(job).flat_map(|(_, tasks)| tasks.iter()).collect());
         tasks.unwrap_or_default()
     })
 }
@@ -201,8 +226,11 @@ fn ready(engine: &Engine, job: &str) -> Vec<TaskKey> {
 async fn disable_and_delete(engine: &Engine, job: &str) -> Result<(), Failure> {
     let job = job_id(job);
     let condition = Condition::default();
-    let disable =
-        Action::JobDisable { job: job.clone(), condition: condition.clone(), tasks: DisableTasks::Requeue };
+    let disable = Action::JobDisable {
+        job: job.clone(),
+        condition: condition.clone(),
+        tasks: DisableTasks::Requeue,
+    };
     beside(engine, "their job is disabled", async {
         propose(engine, disable).await?;
         proceed(engine).await
@@ -219,7 +247,8 @@ async fn measure(large: u64, waiting: u64, parts: &[String]) -> Result<(), Failu
     let home = tempfile::tempdir()?;
     let (engine, replica) = open(Config::new(home.path())).await?;
     let engine = &engine;
-    propose(engine, Action::AccountAdd { name: "lote".to_owned(), keys: vec![b"key".to_vec()] }).await?;
+    propose(engine, Action::AccountAdd { name: "lote".to_owned(), keys: vec![b"key".to_vec()] })
+        .await?;
     propose(engine, Action::VersionRaise { to: NEWEST, witnesses: Vec::new() }).await?;
     let node = node(engine).await?;
     let with_ties = |id: &str| JobSpec { uses_task_dependencies: true, ..job_spec(id, "p") };
@@ -228,8 +257,9 @@ async fn measure(large: u64, waiting: u64, parts: &[String]) -> Result<(), Failu
         propose(engine, Action::JobAdd { spec: Box::new(spec) }).await?;
     }
     let wants = |part: &str| parts.is_empty() || parts.iter().any(|wanted| wanted == part);
-    let per_task =
-        |before: u64| Ok::<_, Failure>((stored(engine)?.saturating_sub(before)) as f64 / large as f64);
+    let per_task = |before: u64| {
+        Ok::<_, Failure>((stored(engine)?.saturating_sub(before)) as f64 / large as f64)
+    };
 
     beside(engine, "nothing", async {
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -238,8 +268,12 @@ async fn measure(large: u64, waiting: u64, parts: &[String]) -> Result<(), Failu
     .await?;
     if wants("tasks") {
         let before = stored(engine)?;
-        beside(engine, &format!("{large} tasks are added"), propose_all(engine, adds("tasks", large)))
-            .await?;
+        beside(
+            engine,
+            &format!("{large} tasks are added"),
+            propose_all(engine, adds("tasks", large)),
+        )
+        .await?;
         println!("{:44}{:>8.2} bytes of rows a task", "", per_task(before)?);
         disable_and_delete(engine, "tasks").await?;
     }
@@ -254,7 +288,11 @@ async fn measure(large: u64, waiting: u64, parts: &[String]) -> Result<(), Failu
         let on_parent = DependsOn { ids: vec![task_id("parent")], ranges: Vec::new() };
         let added = add_array(engine, "parent", 1, large, on_parent);
         beside(engine, &format!("{large} tasks on one parent are added"), added).await?;
-        propose(engine, Action::TasksAdd { job: job_id("parent"), tasks: vec![task_add("parent")] }).await?;
+        propose(
+            engine,
+            Action::TasksAdd { job: job_id("parent"), tasks: vec![task_add("parent")] },
+        )
+        .await?;
         let parent = ready(engine, "parent");
         beside(engine, "the parent ends, and all of them may start", async {
             run(engine, node, &parent).await?;

@@ -1,13 +1,15 @@
-//! Compares the time to apply an entry with and without a concurrent snapshot build, in one run: `cargo xtask bench snapshot`. Uses the
-//! coordinator's state on sled, without a log or a network.
+//! Compares the time to apply an entry with and without a concurrent snapshot build, in one run:
+//! `cargo xtask bench snapshot`. Uses the coordinator's state on sled, without a log or a network.
 //!
-//! Arguments: how many tasks the state holds (100 000; about two rows each), and how many tasks an entry adds (20).
+//! Arguments: how many tasks the state holds (100 000; about two rows each), and how many tasks an
+//! entry adds (20).
 
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::Engine;
 use lote_coordinator::replication::folder::Folder;
 use lote_coordinator::replication::{
-    Applier, EngineMachine, Machine as _, MachineDisks, Payload, Snapshots, StateMachine, TypeConfig,
+    Applier, EngineMachine, Machine as _, MachineDisks, Payload, Snapshots, StateMachine,
+    TypeConfig,
 };
 use lote_coordinator::state::testing::{ACCOUNT, job_id, job_spec, pool_spec, task_add};
 use lote_coordinator::state::version::NEWEST;
@@ -23,7 +25,8 @@ use std::time::Duration;
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Number of entries timed before the snapshot build, and again after it.
 const ENTRIES: u64 = 500;
-/// Pause between two entries. As in a real coordinator, the apply thread uses this idle time to read rows for the snapshot.
+/// Pause between two entries. As in a real coordinator, the apply thread uses this idle time to
+/// read rows for the snapshot.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Generates consecutive log entries.
@@ -103,17 +106,25 @@ async fn measure(tasks: u64, each: u64) -> Result<(), Box<dyn Error>> {
         let entry = source.tasks(100)?;
         apply(&mut applying, entry).await?;
     }
-    println!("{} tasks in {} rows; an entry adds {each} tasks", tasks, rows(&*machine.store()).count());
+    println!(
+        "{} tasks in {} rows; an entry adds {each} tasks",
+        tasks,
+        rows(&*machine.store()).count()
+    );
 
     for (what, is_building) in
         [("without a snapshot", false), ("while one is built", true), ("without a snapshot", false)]
     {
         let mut builder = applying.clone();
-        let build = async move { RaftSnapshotBuilder::<TypeConfig>::build_snapshot(&mut builder).await };
+        let build =
+            async move { RaftSnapshotBuilder::<TypeConfig>::build_snapshot(&mut builder).await };
         let building = is_building.then(|| tokio::spawn(build));
         let mut times = Vec::new();
         let started = monotonic();
-        while building.as_ref().map_or((times.len() as u64) < ENTRIES, |building| !building.is_finished()) {
+        while building
+            .as_ref()
+            .map_or((times.len() as u64) < ENTRIES, |building| !building.is_finished())
+        {
             let entry = source.tasks(each)?;
             times.push(apply(&mut applying, entry).await?);
             tokio::time::sleep(PAUSE).await;
@@ -125,7 +136,8 @@ async fn measure(tasks: u64, each: u64) -> Result<(), Box<dyn Error>> {
             println!("{:<28} {:>8.0} ms", "  the build took", took.as_secs_f64() * 1_000.0);
         }
     }
-    // For comparison, build a snapshot in one piece: an entry that arrived during the build would wait up to this long.
+    // For comparison, build a snapshot in one piece: an entry that arrived during the build would
+    // wait up to this long.
     let position = applying.view().applied();
     let store = machine.store();
     let before = monotonic();
@@ -141,5 +153,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1).map(|text| text.parse::<u64>());
     let tasks = arguments.next().transpose()?.unwrap_or(100_000);
     let each = arguments.next().transpose()?.unwrap_or(20);
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(tasks, each))
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(measure(tasks, each))
 }

@@ -1,5 +1,6 @@
-//! Measures whether the store degrades with age: `cargo xtask bench store-age`. Writes the rows of weeks of work, in batches as small as
-//! those of a quiet cluster, and reopens the folder. The baseline is a fresh folder with the same rows.
+//! Measures whether the store degrades with age: `cargo xtask bench store-age`. Writes the rows of
+//! weeks of work, in batches as small as those of a quiet cluster, and reopens the folder. The
+//! baseline is a fresh folder with the same rows.
 //!
 //! Arguments: gigabytes to write (10), and tasks to keep (200 000); older tasks are deleted.
 
@@ -17,14 +18,16 @@ const ACCOUNT: AccountId = AccountId(1);
 const NODES: u32 = 100;
 /// Tasks added per batch. Each batch also starts, ends and deletes the same number.
 const BATCH_TASKS: u64 = 10;
-/// Delay from adding a task to starting it, counted in added tasks. Also the longest delay from its start to its end.
+/// Delay from adding a task to starting it, counted in added tasks. Also the longest delay from its
+/// start to its end.
 const WAITING: u64 = 2_000;
 /// Batches written between two flushes, chosen to match a coordinator's flush rate.
 const BATCHES_PER_FLUSH: u64 = 5;
 
 type Failure = Box<dyn Error>;
 
-/// A record of `bytes` bytes. Some bytes are random, like the times and numbers that differ between neighbouring records.
+/// A record of `bytes` bytes. Some bytes are random, like the times and numbers that differ between
+/// neighbouring records.
 fn record(dice: &mut StdRng, bytes: usize) -> Option<Vec<u8>> {
     Some((0..bytes).map(|at| if at % 8 < 2 { dice.random() } else { at as u8 }).collect())
 }
@@ -65,7 +68,11 @@ fn size(folder: &Path) -> Result<u64, Failure> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
-        bytes += if entry.file_type()?.is_dir() { size(&entry.path())? } else { entry.metadata()?.len() };
+        bytes += if entry.file_type()?.is_dir() {
+            size(&entry.path())?
+        } else {
+            entry.metadata()?.len()
+        };
     }
     Ok(bytes)
 }

@@ -18,9 +18,11 @@ mod versions;
 #[doc(hidden)]
 pub use retries as again;
 
-/// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms only itself: the result affects only the
-/// links in its own responses, and HTTPS-only signatures.
+/// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms
+/// only itself: the result affects only the links in its own responses, and HTTPS-only signatures.
 pub fn is_secure(request: &actix_web::HttpRequest) -> bool {
-    let forwarded = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
-    request.app_config().secure() || forwarded.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
+    let forwarded =
+        request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
+    request.app_config().secure()
+        || forwarded.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
 }

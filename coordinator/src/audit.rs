@@ -1,7 +1,9 @@
-//! Attributes changes to their callers for the audit log ([`crate::state::audit`]). A task-local variable holds the caller of the current
-//! API request, and most changes proposed for the request record that caller.
+//! Attributes changes to their callers for the audit log ([`crate::state::audit`]). A task-local
+//! variable holds the caller of the current API request, and most changes proposed for the request
+//! record that caller.
 //!
-//! Adding tasks and writing blobs are not audited: they are too frequent, and add little to the job's or container's entry.
+//! Adding tasks and writing blobs are not audited: they are too frequent, and add little to the
+//! job's or container's entry.
 
 use crate::auth::bearer::Door;
 use crate::state::access::AccessChange;
@@ -25,7 +27,8 @@ pub async fn on_behalf<T>(agent: Agent, work: impl Future<Output = T>) -> T {
 pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Action {
     let Ok(agent) = AGENT.try_with(Agent::clone) else { return action };
     let Some((name, object)) = described(&action) else { return action };
-    // Do not record the caller before version 10: an older coordinator cannot decode `Action::By` and would halt.
+    // Do not record the caller before version 10: an older coordinator cannot decode `Action::By`
+    // and would halt.
     if version() < ClusterVersion::V10 {
         return action;
     }
@@ -33,18 +36,25 @@ pub fn signed(action: Action, version: impl FnOnce() -> ClusterVersion) -> Actio
     Action::By { deed: Box::new(deed), action: Box::new(action) }
 }
 
-/// Returns the audit log's name for an action and the name of the changed object; `None` if the action is not audited.
+/// Returns the audit log's name for an action and the name of the changed object; `None` if the
+/// action is not audited.
 fn described(action: &Action) -> Option<(&'static str, String)> {
     Some(match action {
         Action::AccountAdd { name, .. } => ("create account", name.clone()),
         Action::AccountRemove { name } => ("delete account", name.clone()),
         Action::AccountKeys { .. } => ("change keys", String::new()),
         Action::AccessChange { change } => return described_access(change),
-        Action::PersonChange { name, change: PersonChange::Remove } => ("remove person", name.clone()),
-        Action::PersonChange { name, change: PersonChange::Allow } => ("allow person", name.clone()),
+        Action::PersonChange { name, change: PersonChange::Remove } => {
+            ("remove person", name.clone())
+        }
+        Action::PersonChange { name, change: PersonChange::Allow } => {
+            ("allow person", name.clone())
+        }
         Action::RestoredJobs { are_held: false, .. } => ("release restored jobs", String::new()),
         Action::TokenAdd { .. } => ("create join token", String::new()),
-        Action::TrustTokenAdd { token, .. } => ("create join token that grants trust", token.to_string()),
+        Action::TrustTokenAdd { token, .. } => {
+            ("create join token that grants trust", token.to_string())
+        }
         Action::TokenRevoke { token } => ("revoke join token", token.to_string()),
         Action::PoolAdd { spec } => ("create pool", spec.id.to_string()),
         Action::PoolPatch { pool, .. } | Action::PoolAutoScale { pool, .. } => {
@@ -54,25 +64,35 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         | Action::PoolStopResize { pool, .. }
         | Action::NodesRemove { pool, .. } => ("resize pool", pool.to_string()),
         Action::PoolDelete { pool, .. } => ("delete pool", pool.to_string()),
-        Action::NodeChange { pool, node, change } => (described_node(*change), format!("{pool}/{node}")),
+        Action::NodeChange { pool, node, change } => {
+            (described_node(*change), format!("{pool}/{node}"))
+        }
         Action::ReimageAllow { .. } => ("allow reimaging", String::new()),
         Action::HostMaintain { peer, begins: true } | Action::HostDrain { peer, .. } => {
             ("drain machine", peer.clone())
         }
         Action::HostReboot { peer, .. } => ("reboot machine", peer.clone()),
         Action::HostDrainAt { peer, .. } => ("drain machine", peer.clone()),
-        Action::PoolRulesSet { pool, .. } | Action::PoolSpread { pool } => ("change pool", pool.to_string()),
+        Action::PoolRulesSet { pool, .. } | Action::PoolSpread { pool } => {
+            ("change pool", pool.to_string())
+        }
         Action::ClockSet { .. } => ("set time", String::new()),
         Action::LeaseSet { .. } => ("change lease", String::new()),
         Action::HostMaintain { peer, begins: false } => ("resume machine", peer.clone()),
-        Action::MemberRemove { peer } | Action::CoordinatorLeave { peer } => ("remove machine", peer.clone()),
+        Action::MemberRemove { peer } | Action::CoordinatorLeave { peer } => {
+            ("remove machine", peer.clone())
+        }
         Action::HostTrust { peer, is_trusted: true } => ("trust machine", peer.clone()),
         Action::HostTrust { peer, is_trusted: false } => ("distrust machine", peer.clone()),
-        Action::LimitSet { name, .. } | Action::LimitEach { name, .. } => ("set limit", name.clone()),
+        Action::LimitSet { name, .. } | Action::LimitEach { name, .. } => {
+            ("set limit", name.clone())
+        }
         Action::TurnsSet { .. } => ("change turns", String::new()),
         Action::RetentionSet { .. } => ("set retention", String::new()),
         Action::CertificateChange { .. } => ("change certificates", String::new()),
-        Action::ApplicationChange { application, .. } => ("change application", application.to_string()),
+        Action::ApplicationChange { application, .. } => {
+            ("change application", application.to_string())
+        }
         Action::VersionHold => ("hold upgrade", String::new()),
         Action::VersionRelease => ("release upgrade", String::new()),
         Action::JobAdd { spec } => ("create job", spec.id.to_string()),
@@ -80,9 +100,9 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
             let ids: Vec<&str> = jobs.iter().map(|job| job.spec.id.as_str()).collect();
             ("create job", ids.join(","))
         }
-        Action::JobPatch { job, .. } | Action::JobRequest { job, .. } | Action::JobFollow { job, .. } => {
-            ("change job", job.to_string())
-        }
+        Action::JobPatch { job, .. }
+        | Action::JobRequest { job, .. }
+        | Action::JobFollow { job, .. } => ("change job", job.to_string()),
         Action::JobStart { job, change } => {
             let name = match change {
                 StartChange::Hold(_) => "hold job",
@@ -115,9 +135,8 @@ fn described(action: &Action) -> Option<(&'static str, String)> {
         Action::Blob(action) => match &**action {
             BlobAction::ContainerCreate { name, .. } => ("create container", name.clone()),
             BlobAction::ContainerDelete { name, .. } => ("delete container", name.clone()),
-            BlobAction::ContainerMetadata { name, .. } | BlobAction::ContainerPolicies { name, .. } => {
-                ("change container", name.clone())
-            }
+            BlobAction::ContainerMetadata { name, .. }
+            | BlobAction::ContainerPolicies { name, .. } => ("change container", name.clone()),
             _ => return None,
         },
         _ => return None,
@@ -130,7 +149,9 @@ fn described_access(change: &AccessChange) -> Option<(&'static str, String)> {
         AccessChange::Issue(token) => {
             (Door::of(token) == Door::Interfaces).then(|| ("create token", token.name.clone()))
         }
-        AccessChange::Revoke(name) => (!Door::is_view(name)).then(|| ("revoke token", name.clone())),
+        AccessChange::Revoke(name) => {
+            (!Door::is_view(name)).then(|| ("revoke token", name.clone()))
+        }
         AccessChange::Allow(name) => Some(("allow user", name.clone())),
         AccessChange::Disallow(name) => Some(("disallow user", name.clone())),
     }
@@ -158,8 +179,13 @@ mod tests {
         assert_eq!(signed(hold(), version(ClusterVersion::V10)), hold(), "without a caller");
         let by = |action, at| on_behalf(Agent::Key, async move { signed(action, version(at)) });
         assert_eq!(by(hold(), ClusterVersion::V9).await, hold());
-        let Action::By { deed, action } = by(hold(), ClusterVersion::V10).await else { panic!("not signed") };
-        assert_eq!((deed.agent, deed.action.as_str(), *action), (Agent::Key, "hold upgrade", hold()));
+        let Action::By { deed, action } = by(hold(), ClusterVersion::V10).await else {
+            panic!("not signed")
+        };
+        assert_eq!(
+            (deed.agent, deed.action.as_str(), *action),
+            (Agent::Key, "hold upgrade", hold())
+        );
         let sweep = || Action::Blob(Box::new(BlobAction::Sweep));
         assert_eq!(by(sweep(), ClusterVersion::V10).await, sweep());
     }

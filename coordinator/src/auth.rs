@@ -1,5 +1,6 @@
-//! Request authentication. [`batch`] and [`blob`] implement the two variants of SharedKey (and SAS). This module has their common parts:
-//! the HMAC signature, the clock skew check, and query decoding. All functions are pure: keys and the time are arguments.
+//! Request authentication. [`batch`] and [`blob`] implement the two variants of SharedKey (and
+//! SAS). This module has their common parts: the HMAC signature, the clock skew check, and query
+//! decoding. All functions are pure: keys and the time are arguments.
 
 pub mod batch;
 pub mod bearer;
@@ -35,23 +36,29 @@ pub enum DateError {
     Missing,
     #[error("`{0}` is not an RFC 1123 date")]
     Malformed(String),
-    #[error("the request is dated {date}, which is more than 15 minutes from the server's time, {now}")]
+    #[error(
+        "the request is dated {date}, which is more than 15 minutes from the server's time, {now}"
+    )]
     Skewed { date: Timestamp, now: Timestamp },
 }
 
-/// Checks a request's signed date. There is no replay cache, because a legitimate retry carries the same date.
+/// Checks a request's signed date. There is no replay cache, because a legitimate retry carries the
+/// same date.
 pub fn check_date(text: Option<&str>, now: Timestamp) -> Result<(), DateError> {
     let text = text.ok_or(DateError::Missing)?;
-    let date = Timestamp::parse(text).ok_or_else(|| DateError::Malformed(text.chars().take(64).collect()))?;
+    let date = Timestamp::parse(text)
+        .ok_or_else(|| DateError::Malformed(text.chars().take(64).collect()))?;
     if date.since_ms(now).max(now.since_ms(date)) > CLOCK_SKEW_MAX_MS {
         return Err(DateError::Skewed { date, now });
     }
     Ok(())
 }
 
-/// Percent-decodes a part of a URL; bytes that are not UTF-8 are replaced. `plus` makes `+` a space.
+/// Percent-decodes a part of a URL; bytes that are not UTF-8 are replaced. `plus` makes `+` a
+/// space.
 pub fn percent_decode(text: &str, plus: bool) -> String {
-    let decode = |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let decode =
+        |text: &str| percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned();
     if plus && text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
 }
 
@@ -105,7 +112,13 @@ mod tests {
         let pairs: Vec<_> = pairs.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
         assert_eq!(
             pairs,
-            [("api-version", "1"), ("$filter", "state eq 'a'"), ("flag", ""), ("empty", ""), ("x", "a=b")]
+            [
+                ("api-version", "1"),
+                ("$filter", "state eq 'a'"),
+                ("flag", ""),
+                ("empty", ""),
+                ("x", "a=b")
+            ]
         );
     }
 }

@@ -1,7 +1,8 @@
 //! Background tasks that run for the coordinator's whole lifetime.
 //!
-//! If a task ended, for example by a panic, the coordinator would look healthy but neglect that task's work. So the code that started the
-//! coordinator is notified, and shuts the coordinator down. The coordinator then restarts from its disk.
+//! If a task ended, for example by a panic, the coordinator would look healthy but neglect that
+//! task's work. So the code that started the coordinator is notified, and shuts the coordinator
+//! down. The coordinator then restarts from its disk.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -33,7 +34,10 @@ impl Drop for Alarm {
 
 impl Default for BackgroundTasks {
     fn default() -> BackgroundTasks {
-        BackgroundTasks(Arc::new(Tasks { handles: Mutex::default(), ended: watch::Sender::new(None) }))
+        BackgroundTasks(Arc::new(Tasks {
+            handles: Mutex::default(),
+            ended: watch::Sender::new(None),
+        }))
     }
 }
 

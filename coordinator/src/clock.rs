@@ -1,4 +1,5 @@
-//! The coordinator's only access to the clocks of the machine. The pure decision logic gets the time as an argument.
+//! The coordinator's only access to the clocks of the machine. The pure decision logic gets the
+//! time as an argument.
 
 use crate::leader::Now;
 

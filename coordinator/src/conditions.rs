@@ -1,4 +1,5 @@
-//! Exchanges health reports between coordinators, so that each can judge the health of the whole cluster.
+//! Exchanges health reports between coordinators, so that each can judge the health of the whole
+//! cluster.
 
 use crate::auth::CLOCK_SKEW_MAX_MS;
 use crate::data::copies::CopiesStatus;
@@ -13,7 +14,8 @@ use std::time::Duration;
 /// The time limit for serving one health request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Whether this clock offset makes the coordinator reject clients' requests. The check allows for a small error in the clients' clocks.
+/// Whether this clock offset makes the coordinator reject clients' requests. The check allows for a
+/// small error in the clients' clocks.
 pub fn refuses_clients(clock_off_ms: i64) -> bool {
     clock_off_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS - CLOCK_OFF_MS
 }
@@ -63,7 +65,8 @@ pub async fn serve(mut incoming: Incoming, own: Own) {
     }
 }
 
-/// Asks another coordinator for its health; `None` if it does not answer. A build without health reports counts as healthy.
+/// Asks another coordinator for its health; `None` if it does not answer. A build without health
+/// reports counts as healthy.
 pub async fn ask(network: &Network, peer: PeerId) -> Option<Condition> {
     match network.open(peer, Protocol::Condition).await {
         Ok(mut stream) => stream.receive().await.ok().flatten(),

@@ -6,12 +6,12 @@
 //! * [`others`] lists the coordinators that keep chunks, and the ones that are leaving.
 //! * [`plan`] decides which host pulls a file from which; [`swarm`] does its I/O.
 //! * [`replicas`] makes the second copy of every chunk, and fetches missing chunks.
-//! * [`upkeep`] removes and copies chunks in the background. [`collect`] and [`repair`] decide for it, and [`references`] lists
-//!   the chunks in use.
+//! * [`upkeep`] removes and copies chunks in the background. [`collect`] and [`repair`] decide for
+//!   it, and [`references`] lists the chunks in use.
 //! * [`sweeper`] drives the removal of detached records.
 //!
-//! Apart from the status file of [`copies`], nothing here survives a crash, and nothing needs to: chunks are on the disk, records in the
-//! state.
+//! Apart from the status file of [`copies`], nothing here survives a crash, and nothing needs to:
+//! chunks are on the disk, records in the state.
 
 pub mod address;
 pub mod backend;

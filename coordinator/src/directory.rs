@@ -1,5 +1,5 @@
-//! The cluster's members and their addresses. The list serves the network's allow-list, hosts that look for the leader, and coordinators
-//! that keep chunks for one another.
+//! The cluster's members and their addresses. The list serves the network's allow-list, hosts that
+//! look for the leader, and coordinators that keep chunks for one another.
 //!
 //! Each change replaces the whole list, and every [`Directory`] sees the newest list.
 
@@ -60,7 +60,8 @@ impl Publisher {
     }
 }
 
-/// Keeps the network's allow-list and addresses in sync with the directory, until the publisher is dropped.
+/// Keeps the network's allow-list and addresses in sync with the directory, until the publisher is
+/// dropped.
 pub async fn admit(network: Network, mut directory: Directory) {
     loop {
         apply(&network, &directory.see());

@@ -1,12 +1,13 @@
 //! The engine: the interface through which callers read and change the replicated state.
 //!
-//! [`Engine`] is a cheap handle for proposals (writes) and reads. *Proposals* go through a bounded queue to a driver that makes them
-//! durable and applies them: the Raft driver of [`crate::replication`], or [`direct`] (no log) in tests. *Reads* access [`Cluster`] under a
-//! read lock. Call [`Engine::linearize`] first if a client must see its own writes. Rows that are not kept in memory ("cold" rows) come
-//! straight from the store.
+//! [`Engine`] is a cheap handle for proposals (writes) and reads. *Proposals* go through a bounded
+//! queue to a driver that makes them durable and applies them: the Raft driver of
+//! [`crate::replication`], or [`direct`] (no log) in tests. *Reads* access [`Cluster`] under a read
+//! lock. Call [`Engine::linearize`] first if a client must see its own writes. Rows that are not
+//! kept in memory ("cold" rows) come straight from the store.
 //!
-//! Only the apply thread changes the state. One exception: a reader that has unpacked many finished tasks from their compact form briefly
-//! takes the write lock to pack them again.
+//! Only the apply thread changes the state. One exception: a reader that has unpacked many finished
+//! tasks from their compact form briefly takes the write lock to pack them again.
 
 mod holding;
 
@@ -16,8 +17,8 @@ use crate::audit;
 use crate::clock::monotonic;
 use crate::leadership::Leadership;
 use crate::state::{
-    Action, Batch, Cluster, ClusterVersion, Command, Event, IdempotencyKey, Reply, Stamp, read_task_spec,
-    version,
+    Action, Batch, Cluster, ClusterVersion, Command, Event, IdempotencyKey, Reply, Stamp,
+    read_task_spec, version,
 };
 use crate::store::{self, Store};
 use lote_shared::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
@@ -30,11 +31,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, oneshot, watch};
 
-/// Maximum number of commands queued for the driver; beyond it callers get `Busy` and have to retry.
+/// Maximum number of commands queued for the driver; beyond it callers get `Busy` and have to
+/// retry.
 pub const QUEUE_MAX: usize = 8_192;
 /// Maximum total size, in bytes, of the encoded commands queued for the driver.
 pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum number of event batches buffered for a slow subscriber. A subscriber that lags further must reread the state.
+/// Maximum number of event batches buffered for a slow subscriber. A subscriber that lags further
+/// must reread the state.
 const EVENTS_MAX: usize = 16_384;
 /// [`Engine::caught_up`] waits until at most this many rows are unwritten.
 const BACKLOG_ROWS: usize = 1_000;
@@ -55,8 +58,8 @@ pub enum Unavailable {
     TooLarge { size: u64, limit: u64 },
     /// The command needs a newer cluster version; older coordinators could not decode it.
     #[error(
-        "this needs cluster version {needs}, and the cluster is at {has} until every coordinator runs a build that \
-         supports {needs}; see `lote upgrade status`"
+        "this needs cluster version {needs}, and the cluster is at {has} until every coordinator \
+         runs a build that supports {needs}; see `lote upgrade status`"
     )]
     NotYet { needs: ClusterVersion, has: ClusterVersion },
 }
@@ -68,24 +71,28 @@ pub struct Proposal {
     /// The command as encoded by `Command::encode`.
     pub bytes: Vec<u8>,
     pub answer: oneshot::Sender<Result<Reply, Unavailable>>,
-    /// If set, the command may enter the log only while this member leads in this term. Otherwise the answer is
-    /// `NoQuorum`, and the command is neither forwarded nor retried ([`Engine::in_term`]).
+    /// If set, the command may enter the log only while this member leads in this term. Otherwise
+    /// the answer is `NoQuorum`, and the command is neither forwarded nor retried
+    /// ([`Engine::in_term`]).
     pub term: Option<u64>,
-    /// The command's reservation of queue space ([`QUEUE_BYTES_MAX`]). It is released when the driver takes the command.
+    /// The command's reservation of queue space ([`QUEUE_BYTES_MAX`]). It is released when the
+    /// driver takes the command.
     pub waiting: OwnedSemaphorePermit,
 }
 
 type Answer = oneshot::Receiver<Result<Reply, Unavailable>>;
 
-/// A request to the driver. Nearly all requests are proposals, so the large variant wastes little memory.
+/// A request to the driver. Nearly all requests are proposals, so the large variant wastes little
+/// memory.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)]
 pub enum Request {
     Propose(Proposal),
-    /// Answer once this member has applied everything that was committed at the time of the request.
+    /// Answer once this member has applied everything that was committed at the time of the
+    /// request.
     Linearize(oneshot::Sender<Result<(), Unavailable>>),
-    /// Like `Linearize`, but succeeds only if this member is the leader in `term`. A quorum must confirm the leadership after the request
-    /// was made. Never forwarded to another member.
+    /// Like `Linearize`, but succeeds only if this member is the leader in `term`. A quorum must
+    /// confirm the leadership after the request was made. Never forwarded to another member.
     Confirm {
         term: u64,
         answer: oneshot::Sender<Result<(), Unavailable>>,
@@ -130,32 +137,47 @@ impl Engine {
     pub fn new(cluster: Cluster, store: Arc<dyn Store>) -> (Engine, mpsc::Receiver<Request>) {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let (events, _) = broadcast::channel(EVENTS_MAX);
-        let shared =
-            Shared { cluster: RwLock::new(cluster), is_at_newest: AtomicBool::new(false), store, events };
+        let shared = Shared {
+            cluster: RwLock::new(cluster),
+            is_at_newest: AtomicBool::new(false),
+            store,
+            events,
+        };
         let waiting_bytes = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
         (Engine { shared: Arc::new(shared), requests, waiting_bytes, fence: None }, queue)
     }
 
-    /// Returns a handle for work that only the leader of `term` may do. The handle is *fenced*: its proposals enter the log in that term or
-    /// not at all. Its [`Engine::linearize`] confirms that this member still led in that term at the time of the call.
+    /// Returns a handle for work that only the leader of `term` may do. The handle is *fenced*: its
+    /// proposals enter the log in that term or not at all. Its [`Engine::linearize`] confirms that
+    /// this member still led in that term at the time of the call.
     ///
-    /// The fence is needed because a deposed leader finds out late, and its proposals would be forwarded to the new leader. The old
-    /// leader's actors could then propose `HostLost` for a host that is connected to the new leader, `HostUnknown` for a host that has
-    /// reconnected elsewhere, or `Assign` for tasks that would never be sent. They could also renew leases using the new leader's quorum.
-    /// With the fence, all entries from one term's actors precede the first entry of the next term. The new leader applies that entry
-    /// before it starts its own actors.
+    /// The fence is needed because a deposed leader finds out late, and its proposals would be
+    /// forwarded to the new leader. The old leader's actors could then propose `HostLost` for a
+    /// host that is connected to the new leader, `HostUnknown` for a host that has reconnected
+    /// elsewhere, or `Assign` for tasks that would never be sent. They could also renew leases
+    /// using the new leader's quorum. With the fence, all entries from one term's actors precede
+    /// the first entry of the next term. The new leader applies that entry before it starts its own
+    /// actors.
     ///
-    /// openraft may elect two members in one term; the later leader has the higher member number. Each leads at most once in that term, and
-    /// a fenced command only enters the log of the member whose actors proposed it. So all entries of the earlier leader precede those of
-    /// the later leader, as if the terms differed.
+    /// openraft may elect two members in one term; the later leader has the higher member number.
+    /// Each leads at most once in that term, and a fenced command only enters the log of the member
+    /// whose actors proposed it. So all entries of the earlier leader precede those of the later
+    /// leader, as if the terms differed.
     ///
-    /// `in_log` says whether `term` is a real Raft term. Tests that fake leadership pass false; then only `leadership` is checked.
-    pub fn in_term(&self, term: u64, leadership: watch::Receiver<Leadership>, in_log: bool) -> Engine {
+    /// `in_log` says whether `term` is a real Raft term. Tests that fake leadership pass false;
+    /// then only `leadership` is checked.
+    pub fn in_term(
+        &self,
+        term: u64,
+        leadership: watch::Receiver<Leadership>,
+        in_log: bool,
+    ) -> Engine {
         Engine { fence: Some(Fence { term, leadership, in_log }), ..self.clone() }
     }
 
-    /// Makes a command durable on a quorum, waits until this member has applied it, and returns the state's reply.
-    /// Waits up to 10 s while the cluster elects a leader ([`crate::replication::GIVE_UP_AFTER`]).
+    /// Makes a command durable on a quorum, waits until this member has applied it, and returns the
+    /// state's reply. Waits up to 10 s while the cluster elects a leader
+    /// ([`crate::replication::GIVE_UP_AFTER`]).
     pub async fn propose(&self, account: AccountId, action: Action) -> Result<Reply, Unavailable> {
         let key = IdempotencyKey(uuid::Uuid::new_v4().as_u128());
         let action = audit::signed(action, || self.version());
@@ -186,8 +208,9 @@ impl Engine {
         Ok(wait)
     }
 
-    /// Rejects an action that needs a newer cluster version, because an older coordinator would halt on a command that it cannot decode.
-    /// Checking against a lagging local state is safe, because the version never decreases.
+    /// Rejects an action that needs a newer cluster version, because an older coordinator would
+    /// halt on a command that it cannot decode. Checking against a lagging local state is safe,
+    /// because the version never decreases.
     fn check_version(&self, action: &Action) -> Result<(), Unavailable> {
         let needs = action.since();
         // Fast path for nearly all actions, without taking the lock.
@@ -198,7 +221,8 @@ impl Engine {
         if needs <= has { Ok(()) } else { Err(Unavailable::NotYet { needs, has }) }
     }
 
-    /// Returns the cluster version to encode commands for. Once the cluster is at the newest version, this needs no lock.
+    /// Returns the cluster version to encode commands for. Once the cluster is at the newest
+    /// version, this needs no lock.
     fn encoding_version(&self) -> ClusterVersion {
         if self.shared.is_at_newest.load(Ordering::Relaxed) {
             return version::NEWEST;
@@ -209,15 +233,19 @@ impl Engine {
     }
 
     /// The spec of a task; `None` if the task was deleted, or is not stored yet.
-    pub fn task_spec(&self, account: AccountId, task: TaskKey) -> Result<Option<TaskSpec>, store::Error> {
+    pub fn task_spec(
+        &self,
+        account: AccountId,
+        task: TaskKey,
+    ) -> Result<Option<TaskSpec>, store::Error> {
         if let Some(spec) = self.read(|cluster| cluster.array_task_spec(task)) {
             return Ok(Some(spec));
         }
         read_task_spec(account, task, |key| self.cold(key))
     }
 
-    /// Returns the environment variables of a single job that a Slurm command submitted; empty for other jobs. They are stored in the job's
-    /// task, to keep them on disk and out of memory.
+    /// Returns the environment variables of a single job that a Slurm command submitted; empty for
+    /// other jobs. They are stored in the job's task, to keep them on disk and out of memory.
     pub fn slurm_variables(&self, job: JobKey) -> Result<Vec<EnvironmentSetting>, store::Error> {
         let first = self.read(|cluster| {
             let record = cluster.job(job).filter(|record| record.spec.slurm.is_some())?;
@@ -225,7 +253,8 @@ impl Engine {
             Some((record.account, cluster.first_task(job)?))
         });
         let task = first.map_or(Ok(None), |(account, task)| self.task_spec(account, task))?;
-        // Skip a task that runs as the submitting user: the variables belong to the task alone, not to the job.
+        // Skip a task that runs as the submitting user: the variables belong to the task alone, not
+        // to the job.
         let task = task.filter(|task| !matches!(task.user_identity, UserIdentity::Person(_)));
         Ok(task.map(|task| task.environment).unwrap_or_default())
     }
@@ -235,7 +264,8 @@ impl Engine {
         self.read(Cluster::version)
     }
 
-    /// Queues the action immediately, so that consecutive calls are proposed in order. Returns a future for the reply.
+    /// Queues the action immediately, so that consecutive calls are proposed in order. Returns a
+    /// future for the reply.
     pub fn submit_action(
         &self,
         account: AccountId,
@@ -264,8 +294,9 @@ impl Engine {
         })
     }
 
-    /// Calls `look` with the state under the read lock. Keep `look` short, because no log entry can be applied while it runs. For work that
-    /// grows with the number of records, use [`Engine::by_turns`].
+    /// Calls `look` with the state under the read lock. Keep `look` short, because no log entry can
+    /// be applied while it runs. For work that grows with the number of records, use
+    /// [`Engine::by_turns`].
     #[track_caller]
     pub fn read<T>(&self, look: impl FnOnce(&Cluster) -> T) -> T {
         self.read_for(Location::caller(), look)
@@ -278,7 +309,8 @@ impl Engine {
         let is_untidy = cluster.is_untidy();
         drop(cluster);
         holding::note(by, since);
-        // If the lock is busy, leave it to the next read or apply to return finished tasks to their compact form.
+        // If the lock is busy, leave it to the next read or apply to return finished tasks to their
+        // compact form.
         if is_untidy && let Some(mut cluster) = self.shared.cluster.try_write() {
             cluster.tidy();
         }
@@ -290,8 +322,9 @@ impl Engine {
         self.shared.store.get(key)
     }
 
-    /// Waits until the store has written nearly all applied rows, or until a short timeout. Long operations call this between their steps,
-    /// so that other callers' writes do not queue behind their rows.
+    /// Waits until the store has written nearly all applied rows, or until a short timeout. Long
+    /// operations call this between their steps, so that other callers' writes do not queue behind
+    /// their rows.
     pub async fn caught_up(&self) {
         for _ in 0..CAUGHT_UP_LOOKS {
             if self.shared.store.backlog() <= BACKLOG_ROWS {
@@ -305,14 +338,16 @@ impl Engine {
         &self.shared.store
     }
 
-    /// Subscribes to future events, one batch per applied entry. A receiver that lags must read the state again.
+    /// Subscribes to future events, one batch per applied entry. A receiver that lags must read the
+    /// state again.
     pub fn events(&self) -> broadcast::Receiver<Arc<Vec<Event>>> {
         self.shared.events.subscribe()
     }
 
-    /// For the driver only: applies one log entry's commands under one write lock. Stores the changed rows and `more` (the applied log
-    /// position) as one batch. If the entry raises the cluster version beyond what this binary supports, fails and stores nothing: this
-    /// member must stop at that entry, and a newer binary can resume from it.
+    /// For the driver only: applies one log entry's commands under one write lock. Stores the
+    /// changed rows and `more` (the applied log position) as one batch. If the entry raises the
+    /// cluster version beyond what this binary supports, fails and stores nothing: this member must
+    /// stop at that entry, and a newer binary can resume from it.
     pub fn apply(
         &self,
         stamp: Stamp,
@@ -326,7 +361,8 @@ impl Engine {
             let mut replies = Vec::with_capacity(commands.len());
             for command in commands {
                 replies.push(cluster.apply(stamp, command, &mut batch));
-                // Stop here if the version is unsupported: this build does not know the next command's rules and must store nothing.
+                // Stop here if the version is unsupported: this build does not know the next
+                // command's rules and must store nothing.
                 version::supported().check(version::software(), cluster.version())?;
             }
             (replies, since)
@@ -341,7 +377,8 @@ impl Engine {
         Ok(replies)
     }
 
-    /// For the driver only: returns a handle that cannot propose, so that the queue closes when all other handles are dropped.
+    /// For the driver only: returns a handle that cannot propose, so that the queue closes when all
+    /// other handles are dropped.
     pub fn for_driver(&self) -> Engine {
         Engine {
             shared: self.shared.clone(),

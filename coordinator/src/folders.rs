@@ -1,5 +1,6 @@
-//! The leader's work for jobs that run in a snapshot of the submitter's folder. The leader adds the snapshot to task specs, has the tasks'
-//! results copied to the submitter's folder, and deletes old snapshots and results.
+//! The leader's work for jobs that run in a snapshot of the submitter's folder. The leader adds the
+//! snapshot to task specs, has the tasks' results copied to the submitter's folder, and deletes old
+//! snapshots and results.
 
 mod delivery;
 mod expiry;
@@ -18,8 +19,13 @@ use lote_shared::spec::folder::Mounted;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Delivers results and deletes old snapshots while this coordinator leads. The next leader can safely repeat both.
-pub async fn keep(engine: Engine, hosts: Arc<HostFiles>, mut leadership: watch::Receiver<Leadership>) {
+/// Delivers results and deletes old snapshots while this coordinator leads. The next leader can
+/// safely repeat both.
+pub async fn keep(
+    engine: Engine,
+    hosts: Arc<HostFiles>,
+    mut leadership: watch::Receiver<Leadership>,
+) {
     while leadership.wait_for(|now| now.is_ours).await.is_ok() {
         tokio::select! {
             () = delivery::run(&engine, &hosts) => {}
@@ -29,7 +35,8 @@ pub async fn keep(engine: Engine, hosts: Arc<HostFiles>, mut leadership: watch::
     }
 }
 
-/// Proposes the actions in order. Ignores refusals, which mean that a concurrent change has already replaced or deleted the blob.
+/// Proposes the actions in order. Ignores refusals, which mean that a concurrent change has already
+/// replaced or deleted the blob.
 pub(crate) async fn propose(
     engine: &Engine,
     account: AccountId,
@@ -41,7 +48,8 @@ pub(crate) async fn propose(
     Ok(())
 }
 
-/// Shortens the paths in a worker's or client's report about copying a task's result to the submitter's folder.
+/// Shortens the paths in a worker's or client's report about copying a task's result to the
+/// submitter's folder.
 pub(crate) fn bounded(told: &Delivery) -> Delivery {
     let mut delivery = Delivery::default();
     delivery.add(told);
@@ -49,7 +57,13 @@ pub(crate) fn bounded(told: &Delivery) -> Delivery {
 }
 
 /// Adds the job's folder snapshot, if any, to the spec of a task that is sent to its node.
-pub(crate) fn complete(cluster: &Cluster, job: JobKey, producer: Producer, part: Part, spec: &mut TaskSpec) {
+pub(crate) fn complete(
+    cluster: &Cluster,
+    job: JobKey,
+    producer: Producer,
+    part: Part,
+    spec: &mut TaskSpec,
+) {
     let (Some(job), Some(node), Some(process)) =
         (cluster.job(job), cluster.node(producer.node), &mut spec.process)
     else {
@@ -57,12 +71,18 @@ pub(crate) fn complete(cluster: &Cluster, job: JobKey, producer: Producer, part:
     };
     process.same_folder.take_if(|same| same.is_seen_by(node.host));
     let Some(snapshot) = job.spec.snapshot.as_deref() else { return };
-    // The first node's subtask needs no snapshot: the steps on that node run as children of the task's own command.
+    // The first node's subtask needs no snapshot: the steps on that node run as children of the
+    // task's own command.
     if matches!(part, Part::Coordination { number: 0, .. }) {
         return;
     }
-    let user = if let UserIdentity::Person(person) = &spec.user_identity { Some(person.user) } else { None };
-    // Refuse the snapshot to another user's task, because results are written to the submitter's folder with the submitter's rights.
+    let user = if let UserIdentity::Person(person) = &spec.user_identity {
+        Some(person.user)
+    } else {
+        None
+    };
+    // Refuse the snapshot to another user's task, because results are written to the submitter's
+    // folder with the submitter's rights.
     let contents = if user == snapshot.person.as_ref().map(|person| person.user) {
         cluster.contents_for(job, snapshot, &spec.id)
     } else {

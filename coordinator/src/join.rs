@@ -1,5 +1,6 @@
-//! How a machine becomes a member: the cluster's certificate authority, join tokens, and the one HTTPS call between
-//! a newcomer and any coordinator (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 3).
+//! How a machine becomes a member: the cluster's certificate authority, join tokens, and the one
+//! HTTPS call between a newcomer and any coordinator
+//! (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 3).
 //!
 //! ```text
 //!  lote token create ──► TokenAdd (hash of the secret) ──► token text, carried by a person
@@ -7,8 +8,9 @@
 //!            server ──► MemberAdmit (judged and counted in the state) ──► members, cluster, member number
 //! ```
 //!
-//! The state machine decides whether a machine may join, when it applies `MemberAdmit`. This module transports requests, verifies
-//! signatures and explains refusals. Its only state is a bounded list of callers that failed.
+//! The state machine decides whether a machine may join, when it applies `MemberAdmit`. This module
+//! transports requests, verifies signatures and explains refusals. Its only state is a bounded list
+//! of callers that failed.
 
 pub mod authority;
 pub mod client;
@@ -41,16 +43,20 @@ pub struct Joinable {
     pub bind: SocketAddr,
     /// The name or address by which others reach this machine; `None`: the bind address.
     pub advertise: Option<String>,
-    /// Fallback addresses of the other coordinators, in case all their known addresses have changed.
+    /// Fallback addresses of the other coordinators, in case all their known addresses have
+    /// changed.
     pub peers: Vec<Multiaddr>,
-    /// Whether `lote up` runs this coordinator. The HTTP APIs then listen only on loopback, so the join port also serves the Batch API to
-    /// tasks.
+    /// Whether `lote up` runs this coordinator. The HTTP APIs then listen only on loopback, so the
+    /// join port also serves the Batch API to tasks.
     pub is_embedded: bool,
 }
 
 impl std::fmt::Debug for Joinable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Joinable").field("settings", &self.settings).field("name", &self.name).finish()
+        f.debug_struct("Joinable")
+            .field("settings", &self.settings)
+            .field("name", &self.name)
+            .finish()
     }
 }
 
@@ -60,15 +66,17 @@ impl Joinable {
         public(self.advertise.as_deref(), bound)
     }
 
-    /// Derives the addresses that other members dial from the addresses on which this coordinator listens.
+    /// Derives the addresses that other members dial from the addresses on which this coordinator
+    /// listens.
     pub fn p2p_addresses(&self, listening: &[Multiaddr]) -> Vec<String> {
         let Some(advertise) = self.advertise.as_deref() else {
             return listening.iter().map(Multiaddr::to_string).collect();
         };
-        let port = listening.iter().flat_map(|address| address.iter()).find_map(|part| match part {
-            Protocol::Tcp(port) => Some(port),
-            _ => None,
-        });
+        let port =
+            listening.iter().flat_map(|address| address.iter()).find_map(|part| match part {
+                Protocol::Tcp(port) => Some(port),
+                _ => None,
+            });
         port.map(|port| multiaddr(advertise, port).to_string()).into_iter().collect()
     }
 }
@@ -100,7 +108,8 @@ impl std::fmt::Debug for Https {
 pub struct Front {
     /// The HTTPS settings; `None` for plain HTTP.
     pub https: Option<Https>,
-    /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and `ACCOUNT.batch.DOMAIN`.
+    /// The domain under which each account has its own host names: `ACCOUNT.blob.DOMAIN` and
+    /// `ACCOUNT.batch.DOMAIN`.
     pub domain: Option<String>,
     /// Further host names of this coordinator, such as a load balancer's name.
     pub names: Vec<String>,
@@ -116,7 +125,8 @@ pub fn base_url(joinable: Option<&Joinable>, https: bool, bound: SocketAddr) -> 
 }
 
 fn public(advertise: Option<&str>, bound: SocketAddr) -> String {
-    // Ignore the advertised name for a port bound to loopback, which cannot be reached under that name.
+    // Ignore the advertised name for a port bound to loopback, which cannot be reached under that
+    // name.
     let advertise = advertise.filter(|_| !bound.ip().is_loopback());
     match advertise.map(|host| (host, host.parse::<IpAddr>())) {
         None => bound.to_string(),

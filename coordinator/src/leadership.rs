@@ -1,5 +1,5 @@
-//! The current leader, as published by [`crate::replication`]. Leader-only work (actor tree, sessions, sweepers) watches it, and so does
-//! code that redirects callers to the leader.
+//! The current leader, as published by [`crate::replication`]. Leader-only work (actor tree,
+//! sessions, sweepers) watches it, and so does code that redirects callers to the leader.
 
 use crate::replication::MemberId;
 

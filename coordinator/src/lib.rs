@@ -1,10 +1,12 @@
 //! The coordinator: replicated state, scheduling, supervised pools, and the REST interfaces.
 //!
-//! A request becomes a [`state::Command`]; [`engine::Engine`] commits and applies it; the changes wake the actor groups of [`pools`], which
-//! ask [`scheduling`] and [`leader`] what to do and propose the next commands.
+//! A request becomes a [`state::Command`]; [`engine::Engine`] commits and applies it; the changes
+//! wake the actor groups of [`pools`], which ask [`scheduling`] and [`leader`] what to do and
+//! propose the next commands.
 //!
-//! Ownership: [`state`], [`scheduling`] and [`leader`] make decisions and run no threads. [`replication`] and [`store`] own the data on
-//! disk. [`pools`] holds only data that can be rebuilt, and [`api`] owns no data.
+//! Ownership: [`state`], [`scheduling`] and [`leader`] make decisions and run no threads.
+//! [`replication`] and [`store`] own the data on disk. [`pools`] holds only data that can be
+//! rebuilt, and [`api`] owns no data.
 
 pub mod api;
 pub mod audit;

@@ -1,7 +1,8 @@
 //! Cluster membership: connects the replicated state to the components that have to find a member.
 //!
-//! [`OwnMember`] describes this coordinator's own membership. [`MemberPublisher`] copies the state's member list to the [`Directory`] on
-//! every coordinator, leader or not. [`CoordinatorRoster`] tells Raft on the leader which coordinators the cluster should have.
+//! [`OwnMember`] describes this coordinator's own membership. [`MemberPublisher`] copies the
+//! state's member list to the [`Directory`] on every coordinator, leader or not.
+//! [`CoordinatorRoster`] tells Raft on the leader which coordinators the cluster should have.
 //! `MemberPublisher` and `CoordinatorRoster` only read the state and own no data.
 
 use crate::clock;
@@ -12,8 +13,8 @@ use crate::leadership::Leadership;
 use crate::replication::membership::Roster;
 use crate::replication::{self, MemberId, Replica, Start};
 use crate::state::{
-    Action, Admission, Cluster, ClusterSettings, Endpoints, Event, MemberRecord, MembershipCode, Refusal,
-    RefusalCode, Replacing, Reply, keys,
+    Action, Admission, Cluster, ClusterSettings, Endpoints, Event, MemberRecord, MembershipCode,
+    Refusal, RefusalCode, Replacing, Reply, keys,
 };
 use futures::future::BoxFuture;
 use lote_shared::model::MemberRole;
@@ -26,7 +27,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Interval at which the member list is polled. Events alone are not enough, because installing a snapshot produces none.
+/// Interval at which the member list is polled. Events alone are not enough, because installing a
+/// snapshot produces none.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 /// How many recently removed workers are remembered, so that they can be told of their removal.
 const REMOVED_MAX: usize = 256;
@@ -71,7 +73,8 @@ pub struct OwnMember {
 }
 
 impl OwnMember {
-    /// Creates this coordinator's member description. `addresses` are the addresses at which other members connect to it.
+    /// Creates this coordinator's member description. `addresses` are the addresses at which other
+    /// members connect to it.
     pub fn new(
         peer: PeerId,
         name: String,
@@ -84,7 +87,8 @@ impl OwnMember {
         OwnMember { own, name, endpoints, joined }
     }
 
-    /// Returns the members to use until the state is available: this coordinator, and the members that it received when it joined.
+    /// Returns the members to use until the state is available: this coordinator, and the members
+    /// that it received when it joined.
     pub fn known(&self) -> Vec<Member> {
         let others = self.joined.iter().flat_map(|joined| joined.coordinators.clone());
         std::iter::once(self.own.clone()).chain(others).collect()
@@ -126,9 +130,10 @@ pub struct InitialClusterSetup {
     pub admit: Vec<Admission>,
 }
 
-/// Initialises the cluster: records its settings and first account, and admits this coordinator and `founding.admit`. Runs at every start
-/// of a coordinator that is the only voter; later runs only update changed addresses. `alone` is that voter's Raft id. If the state does
-/// not record this id for this coordinator, the state is new or predates the cluster's recovery.
+/// Initialises the cluster: records its settings and first account, and admits this coordinator and
+/// `founding.admit`. Runs at every start of a coordinator that is the only voter; later runs only
+/// update changed addresses. `alone` is that voter's Raft id. If the state does not record this id
+/// for this coordinator, the state is new or predates the cluster's recovery.
 pub async fn found(
     engine: &Engine,
     seat: &OwnMember,
@@ -159,14 +164,18 @@ pub async fn found(
     }
     for admission in std::iter::once(&own).chain(&founding.admit) {
         let admission = Box::new(admission.clone());
-        insist(engine, Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce })
-            .await??;
+        insist(
+            engine,
+            Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce },
+        )
+        .await??;
     }
     Ok(())
 }
 
-/// Removes all workers except `own` from the state. Used when a cluster started by `lote up` is restored or opened to other machines:
-/// workers without their folders cannot reconnect, and their nodes would stay in the pools for ever.
+/// Removes all workers except `own` from the state. Used when a cluster started by `lote up` is
+/// restored or opened to other machines: workers without their folders cannot reconnect, and their
+/// nodes would stay in the pools for ever.
 async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error> {
     let is_own = |peer: &str| own.iter().any(|admission| admission.peer == peer);
     let gone: Vec<String> = engine.read(|cluster| {
@@ -179,15 +188,18 @@ async fn forget_workers(engine: &Engine, own: &[Admission]) -> Result<(), Error>
     Ok(())
 }
 
-/// Proposes `action`, retrying while the engine's queue or the disk is full. A coordinator that starts on a full disk
-/// waits for space, just like a coordinator that was running when the disk filled.
+/// Proposes `action`, retrying while the engine's queue or the disk is full. A coordinator that
+/// starts on a full disk waits for space, just like a coordinator that was running when the disk
+/// filled.
 pub(crate) async fn insist(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
     let mut is_told = false;
     loop {
         match engine.propose(keys::CLUSTER, action.clone()).await {
             Err(Unavailable::Busy | Unavailable::Full(_)) => {
                 if !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!("the disk is full; this coordinator finishes starting once there is room");
+                    tracing::warn!(
+                        "the disk is full; this coordinator finishes starting once there is room"
+                    );
                 }
             }
             answer => return answer,
@@ -221,8 +233,9 @@ pub fn waits(code: RefusalCode) -> bool {
     matches!(code, MembershipCode::CoordinatorLeaving | MembershipCode::NoMajority)
 }
 
-/// Proposes an action that removes a coordinator, and retries until the action is accepted. The state machine refuses while a previous
-/// removal is incomplete, or if the remaining coordinators would not be a majority. Returns the refusal after [`LEAVE_WITHIN`].
+/// Proposes an action that removes a coordinator, and retries until the action is accepted. The
+/// state machine refuses while a previous removal is incomplete, or if the remaining coordinators
+/// would not be a majority. Returns the refusal after [`LEAVE_WITHIN`].
 pub async fn take_out(engine: &Engine, action: Action) -> Result<Reply, Unavailable> {
     let deadline = clock::monotonic() + LEAVE_WITHIN;
     loop {
@@ -254,8 +267,8 @@ pub async fn until(engine: &Engine, within: Duration, is_so: impl Fn(&Cluster) -
 pub struct CoordinatorRoster {
     pub engine: Engine,
     pub leadership: watch::Receiver<Leadership>,
-    /// For each leaving coordinator, the number of storage chunks that still depend on it, as counted by the repair pass. `None` if no
-    /// chunks are stored.
+    /// For each leaving coordinator, the number of storage chunks that still depend on it, as
+    /// counted by the repair pass. `None` if no chunks are stored.
     pub farewells: Option<Farewells>,
 }
 
@@ -278,17 +291,23 @@ impl Roster for CoordinatorRoster {
 
     fn needed(&self) -> BTreeSet<MemberId> {
         let Some(farewells) = &self.farewells else { return BTreeSet::new() };
-        let is_needed =
-            |record: &&MemberRecord| record.peer.parse().is_ok_and(|peer| farewells.needed(peer) != Some(0));
-        self.engine
-            .read(|cluster| cluster.leaving().filter(is_needed).filter_map(|record| record.member).collect())
+        let is_needed = |record: &&MemberRecord| {
+            record.peer.parse().is_ok_and(|peer| farewells.needed(peer) != Some(0))
+        };
+        self.engine.read(|cluster| {
+            cluster.leaving().filter(is_needed).filter_map(|record| record.member).collect()
+        })
     }
 
     fn left(&self, term: u64, member: MemberId) -> BoxFuture<'_, ()> {
         let gone = self.engine.read(|cluster| {
-            cluster.leaving().find(|record| record.member == Some(member)).map(|record| record.peer.clone())
+            cluster
+                .leaving()
+                .find(|record| record.member == Some(member))
+                .map(|record| record.peer.clone())
         });
-        // Make the proposal valid in this term only: a later leader checks Raft's membership itself.
+        // Make the proposal valid in this term only: a later leader checks Raft's membership
+        // itself.
         let engine = self.engine.in_term(term, self.leadership.clone(), true);
         Box::pin(async move {
             let Some(peer) = gone else { return };
@@ -297,14 +316,16 @@ impl Roster for CoordinatorRoster {
                 Ok(Err(refusal)) => {
                     tracing::warn!(%refusal, member, "could not record that a coordinator left")
                 }
-                Err(error) => tracing::debug!(%error, member, "could not yet record that a coordinator left"),
+                Err(error) => {
+                    tracing::debug!(%error, member, "could not yet record that a coordinator left")
+                }
             }
         })
     }
 }
 
-/// Returns a function that lists all coordinators except `own`. The function reads the cluster state, or `directory` until the cluster
-/// state lists `own`.
+/// Returns a function that lists all coordinators except `own`. The function reads the cluster
+/// state, or `directory` until the cluster state lists `own`.
 pub fn roll(engine: Engine, directory: Directory, own: PeerId) -> Roll {
     let own_text = own.to_string();
     Arc::new(move || {
@@ -325,7 +346,8 @@ pub fn roll(engine: Engine, directory: Directory, own: PeerId) -> Roll {
     })
 }
 
-/// Publishes the state's members whenever they change, and detects another process that uses this coordinator's identity.
+/// Publishes the state's members whenever they change, and detects another process that uses this
+/// coordinator's identity.
 pub struct MemberPublisher {
     engine: Engine,
     seat: OwnMember,
@@ -352,7 +374,8 @@ impl MemberPublisher {
         replica: Weak<Replica>,
     ) -> JoinHandle<()> {
         let mut events = engine.events();
-        let mut keeper = MemberPublisher { engine, seat, publisher, network, replica, is_found: false };
+        let mut keeper =
+            MemberPublisher { engine, seat, publisher, network, replica, is_found: false };
         keeper.refresh();
         tokio::spawn(async move {
             loop {
@@ -365,21 +388,25 @@ impl MemberPublisher {
         })
     }
 
-    /// Publishes the member list from the cluster state. A state that lacks this coordinator is out of date, so the list received at
-    /// joining is then kept.
+    /// Publishes the member list from the cluster state. A state that lacks this coordinator is out
+    /// of date, so the list received at joining is then kept.
     fn refresh(&mut self) {
         let members = self.engine.read(look);
-        let Some(own) = members.iter().find(|member| member.peer == self.seat.own.peer) else { return };
+        let Some(own) = members.iter().find(|member| member.peer == self.seat.own.peer) else {
+            return;
+        };
         if *own == self.seat.own {
             self.is_found = true;
         } else if self.is_found
             && let Some(replica) = self.replica.upgrade()
         {
-            // Halt if this coordinator's recorded addresses have changed: another process is using its identity. The other members would
-            // mistake both processes, and both disks, for one member.
+            // Halt if this coordinator's recorded addresses have changed: another process is using
+            // its identity. The other members would mistake both processes, and both disks, for one
+            // member.
             let place = own.addresses.join(", ");
             return replica.halt(format!(
-                "another process runs as this coordinator, at {place}, from a copy of its folder; only one of them may ever run"
+                "another process runs as this coordinator, at {place}, from a copy of its folder; \
+                 only one of them may ever run"
             ));
         }
         self.network.set_removed(self.engine.read(removed_workers).into_iter());
@@ -387,10 +414,11 @@ impl MemberPublisher {
     }
 }
 
-/// Returns the most recently removed workers. They must be told of their removal, so that they end any tasks that keep running without a
-/// lease.
+/// Returns the most recently removed workers. They must be told of their removal, so that they end
+/// any tasks that keep running without a lease.
 fn removed_workers(cluster: &Cluster) -> Vec<PeerId> {
-    let mut hosts: Vec<_> = cluster.hosts().filter(|host| cluster.member(&host.peer).is_none()).collect();
+    let mut hosts: Vec<_> =
+        cluster.hosts().filter(|host| cluster.member(&host.peer).is_none()).collect();
     hosts.sort_by_key(|host| std::cmp::Reverse(host.changed));
     hosts.into_iter().take(REMOVED_MAX).filter_map(|host| host.peer.parse().ok()).collect()
 }

@@ -1,10 +1,12 @@
-//! Files of nodes over the network: each operation is one substream to the node's host (`shared::protocol::files`).
+//! Files of nodes over the network: each operation is one substream to the node's host
+//! (`shared::protocol::files`).
 //!
-//! Any coordinator can answer. Without a connection to the host, it relays through the leader, which has the host's session ([`serve`]).
-//! Bytes are streamed at the pace of the slowest reader, so they never pile up.
+//! Any coordinator can answer. Without a connection to the host, it relays through the leader,
+//! which has the host's session ([`serve`]). Bytes are streamed at the pace of the slowest reader,
+//! so they never pile up.
 //!
-//! A request for a disconnected host fails at once: the cluster state records that the host is disconnected, and opening a stream has its
-//! own timeout.
+//! A request for a disconnected host fails at once: the cluster state records that the host is
+//! disconnected, and opening a stream has its own timeout.
 
 pub mod interface;
 mod open_tunnels;
@@ -32,18 +34,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::io::ReaderStream;
 
-/// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API report unavailable files within 2 s
-/// (`ARCHITECTURE.md`, hosts and leases).
+/// Timeout for opening a stream to the leader. Together with [`OPEN_TIMEOUT`], it lets the API
+/// report unavailable files within 2 s (`ARCHITECTURE.md`, hosts and leases).
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for opening a stream to the host.
 pub const OPEN_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// How long a coordinator may take to send its request after it opens a stream.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of requests relayed at once. Further requests wait, and then the network refuses them as busy.
+/// Maximum number of requests relayed at once. Further requests wait, and then the network refuses
+/// them as busy.
 const RELAYED_MAX: usize = 64;
 /// How long a host may take to answer. The limit allows for a busy disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for copying a task's result to the submitter's folder. The timeout is long because a result may be many gigabytes.
+/// Timeout for copying a task's result to the submitter's folder. The timeout is long because a
+/// result may be many gigabytes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 const READ_BUFFER: usize = 256 * 1024;
 
@@ -67,7 +71,8 @@ impl HostFiles {
         HostFiles { engine, network, leadership, builder, tunnels: Arc::default() }
     }
 
-    /// Returns the leader, which has the hosts' sessions; `None` if this coordinator leads or knows no leader.
+    /// Returns the leader, which has the hosts' sessions; `None` if this coordinator leads or knows
+    /// no leader.
     fn leader(&self) -> Option<PeerId> {
         let leadership = self.leadership.borrow();
         let leader = leadership.leader.as_ref().filter(|_| !leadership.is_ours)?;
@@ -84,7 +89,12 @@ impl HostFiles {
         self.open_to(peer, protocol, within).await
     }
 
-    pub async fn open_to(&self, peer: PeerId, protocol: Protocol, within: Duration) -> Result<Stream, Error> {
+    pub async fn open_to(
+        &self,
+        peer: PeerId,
+        protocol: Protocol,
+        within: Duration,
+    ) -> Result<Stream, Error> {
         let open = self.network.open(peer, protocol);
         match tokio::time::timeout(within, open).await {
             Ok(Ok(stream)) => Ok(stream),
@@ -92,8 +102,8 @@ impl HostFiles {
         }
     }
 
-    /// Relays another coordinator's request to the host, and the answer with its data back. A request is never relayed to a third
-    /// coordinator, so it cannot loop.
+    /// Relays another coordinator's request to the host, and the answer with its data back. A
+    /// request is never relayed to a third coordinator, so it cannot loop.
     async fn relay(&self, mut asking: Stream) -> Result<(), StreamError> {
         let request = tokio::time::timeout(REQUEST_TIMEOUT, asking.receive::<Request>()).await;
         let Ok(Some(request)) = request.unwrap_or(Ok(None)) else { return Ok(()) };
@@ -110,7 +120,8 @@ impl HostFiles {
         if let (Response::Content { length, .. }, Some(stream)) = (&response, stream) {
             let mut content = BufReader::with_capacity(READ_BUFFER, stream.take(*length));
             if tokio::io::copy_buf(&mut content, &mut asking).await? < *length {
-                // Drop the stream without finishing it, so that the reader notices the missing bytes.
+                // Drop the stream without finishing it, so that the reader notices the missing
+                // bytes.
                 return Ok(());
             }
             asking.flush().await?;
@@ -186,10 +197,18 @@ async fn exchange(mut stream: Stream, request: &Request) -> Result<(Response, St
         request.operation,
         Operation::Folder(
             _,
-            folder::Request { action: folder::Action::Deliver { .. } | folder::Action::Write(_), .. }
+            folder::Request {
+                action: folder::Action::Deliver { .. } | folder::Action::Write(_),
+                ..
+            }
         )
     );
-    match tokio::time::timeout(if is_delivery { DELIVERY_TIMEOUT } else { ANSWER_TIMEOUT }, answered).await {
+    match tokio::time::timeout(
+        if is_delivery { DELIVERY_TIMEOUT } else { ANSWER_TIMEOUT },
+        answered,
+    )
+    .await
+    {
         Ok(Ok(Some(Response::Error(error)))) => Err(error),
         Ok(Ok(Some(response))) => Ok((response, stream)),
         Ok(Ok(None)) | Err(_) => Err(Error::NodeUnavailable),
@@ -235,10 +254,18 @@ impl NodeFiles for HostFiles {
         }
     }
 
-    async fn read(&self, node: NodeKey, path: &str, start: u64, end: Option<u64>) -> Result<Content, Error> {
+    async fn read(
+        &self,
+        node: NodeKey,
+        path: &str,
+        start: u64,
+        end: Option<u64>,
+    ) -> Result<Content, Error> {
         let (response, stream) =
             self.ask(node, Operation::Read { path: path.to_owned(), start, end }).await?;
-        let Response::Content { properties, start, length } = response else { return Err(unexpected()) };
+        let Response::Content { properties, start, length } = response else {
+            return Err(unexpected());
+        };
         // Fail if the stream ends early, so that a broken transfer does not look like a short file.
         let bytes = exact(ReaderStream::with_capacity(stream.take(length), READ_BUFFER), length);
         Ok(Content { properties, start, length, bytes: bytes.boxed() })
@@ -295,7 +322,10 @@ fn exact(
                 *done = true;
                 let short = *seen < length;
                 short.then(|| {
-                    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the host ended the file early"))
+                    Err(io::Error::new(
+                        io::ErrorKind::UnexpectedEof,
+                        "the host ended the file early",
+                    ))
                 })
             }
             Ok(piece) => {
@@ -315,7 +345,10 @@ fn exact(
 mod tests {
     use super::*;
 
-    async fn collect(pieces: Vec<io::Result<Bytes>>, length: u64) -> Vec<Result<usize, io::ErrorKind>> {
+    async fn collect(
+        pieces: Vec<io::Result<Bytes>>,
+        length: u64,
+    ) -> Vec<Result<usize, io::ErrorKind>> {
         let pieces = exact(futures::stream::iter(pieces), length);
         pieces.map(|piece| piece.map(|p| p.len()).map_err(|e| e.kind())).collect().await
     }
@@ -327,6 +360,9 @@ mod tests {
         assert_eq!(collect(vec![piece(3)], 7).await, [Ok(3), Err(io::ErrorKind::UnexpectedEof)]);
         assert_eq!(collect(vec![], 0).await, []);
         let broken = || Err(io::Error::from(io::ErrorKind::ConnectionReset));
-        assert_eq!(collect(vec![piece(1), broken()], 7).await, [Ok(1), Err(io::ErrorKind::ConnectionReset)]);
+        assert_eq!(
+            collect(vec![piece(1), broken()], 7).await,
+            [Ok(1), Err(io::ErrorKind::ConnectionReset)]
+        );
     }
 }

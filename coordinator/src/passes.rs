@@ -1,5 +1,5 @@
-//! Issues sign-in tokens (passes) to users whom the worker on their machine has authenticated (`protocol::people`). Any coordinator can
-//! issue such a token, and all coordinators accept it.
+//! Issues sign-in tokens (passes) to users whom the worker on their machine has authenticated
+//! (`protocol::people`). Any coordinator can issue such a token, and all coordinators accept it.
 
 use crate::auth::bearer::signed_token;
 use crate::auth::person::PersonToken;
@@ -19,7 +19,8 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The lifetime of a sign-in token that a program requests automatically. Programs renew the token before it expires.
+/// The lifetime of a sign-in token that a program requests automatically. Programs renew the token
+/// before it expires.
 const PASS_MS: u64 = 8 * 60 * 60 * 1_000;
 /// The maximum lifetime of a login token, which a user copies to other machines.
 const LOGIN_SECONDS_MAX: u64 = 366 * 24 * 60 * 60;
@@ -39,7 +40,8 @@ pub struct Passes {
     pub peer: String,
 }
 
-/// Answers workers' requests until the network ends. The network layer limits the number of streams.
+/// Answers workers' requests until the network ends. The network layer limits the number of
+/// streams.
 pub async fn serve(mut incoming: Incoming, passes: Passes) {
     while let Some((peer, mut stream)) = incoming.next().await {
         let passes = passes.clone();
@@ -48,7 +50,8 @@ pub async fn serve(mut incoming: Incoming, passes: Passes) {
                 let asked = timeout(ASKS_WITHIN, stream.receive::<Request>()).await;
                 let Ok(Some(request)) = asked.unwrap_or(Ok(None)) else { return Ok(()) };
                 let agent = Agent::Person(request.name.clone());
-                let answer = audit::on_behalf(agent, passes.answer(&peer.to_string(), request)).await;
+                let answer =
+                    audit::on_behalf(agent, passes.answer(&peer.to_string(), request)).await;
                 stream.send(&answer.map_or_else(Answer::Refused, Answer::Granted)).await?;
                 stream.close().await;
                 Ok(())
@@ -70,13 +73,13 @@ impl Passes {
     async fn answer(&self, worker: &str, request: Request) -> Result<String, String> {
         let Request { user, name, wish } = request;
         let wish: Wish = match wish.len() {
-            0..=WISH_MAX => {
-                serde_json::from_str(&wish).map_err(|_| "this coordinator is older than `lote` here")?
-            }
+            0..=WISH_MAX => serde_json::from_str(&wish)
+                .map_err(|_| "this coordinator is older than `lote` here")?,
             _ => return Err("the request is too long".to_owned()),
         };
         if !self.engine.read(|cluster| cluster.is_trusted(worker)) {
-            // Catch up with the log before the check: an operator may have just trusted the worker through another coordinator.
+            // Catch up with the log before the check: an operator may have just trusted the worker
+            // through another coordinator.
             self.engine.linearize().await.map_err(|error| error.to_string())?;
             self.engine.read(|cluster| is_let_in(cluster, worker))?;
         }
@@ -109,13 +112,20 @@ impl Passes {
             if version < ClusterVersion::V10 {
                 return Err(format!("people need cluster version 10; the cluster is at {version}"));
             }
-            if cluster.is_removed(name) { return Err(removed(name)); }
-let Some(wanted) = account else {
-                return cluster.operator().ok_or_else(|| "the cluster has no account yet".to_owned());
+            if cluster.is_removed(name) {
+                return Err(removed(name));
+            }
+            let Some(wanted) = account else {
+                return cluster
+                    .operator()
+                    .ok_or_else(|| "the cluster has no account yet".to_owned());
             };
             let known = cluster.account_by_name(wanted).map(|(id, _)| id);
             known.filter(|id| cluster.lets_in(*id, user)).ok_or_else(|| {
-                format!("the account `{wanted}` does not list {name}; an operator adds them with `lote account allow {wanted} {name}`")
+                format!(
+                    "the account `{wanted}` does not list {name}; an operator adds them with \
+                     `lote account allow {wanted} {name}`"
+                )
             })
         })
     }
@@ -130,8 +140,8 @@ let Some(wanted) = account else {
         let person = user.name.clone();
         let pass = self.engine.read(|cluster| {
             let others = cluster.coordinators().filter_map(|member| member.endpoints.as_ref());
-            let others =
-                others.map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() });
+            let others = others
+                .map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() });
             let others = others.filter(|there| *there != self.interfaces);
             Some(Pass {
                 person,
@@ -150,7 +160,12 @@ let Some(wanted) = account else {
     }
 
     /// Issues a login token, which is listed with the account's access tokens and can be revoked.
-    pub async fn login(&self, user: User, account: Option<&str>, seconds: u64) -> Result<String, String> {
+    pub async fn login(
+        &self,
+        user: User,
+        account: Option<&str>,
+        seconds: u64,
+    ) -> Result<String, String> {
         let account = self.admit(&user, account)?;
         if !(1..=LOGIN_SECONDS_MAX).contains(&seconds) {
             return Err(format!("{seconds} seconds must be 1 to {LOGIN_SECONDS_MAX}"));
@@ -158,7 +173,8 @@ let Some(wanted) = account else {
         let now = clock::wall();
         if self.logins(account, &user.name, now).len() >= LOGINS_MAX {
             return Err(format!(
-                "{} has {LOGINS_MAX} tokens for other machines already; `lote logout --everywhere` ends them",
+                "{} has {LOGINS_MAX} tokens for other machines already; `lote logout \
+                 --everywhere` ends them",
                 user.name
             ));
         }
@@ -168,7 +184,9 @@ let Some(wanted) = account else {
         let rights = Rights::Person(Box::new(user.clone()));
         let token = AccessToken { number, name: login_name(number), rights, expires };
         self.change(account, AccessChange::Issue(token)).await?;
-        self.pass(account, user, expires, |cluster, _| signed_token(cluster, account, number, expires))
+        self.pass(account, user, expires, |cluster, _| {
+            signed_token(cluster, account, number, expires)
+        })
     }
 
     async fn logout(&self, user: &User) -> Result<String, String> {
@@ -187,7 +205,8 @@ let Some(wanted) = account else {
     /// Returns the names of a person's login tokens.
     fn logins(&self, account: AccountId, person: &str, now: Timestamp) -> Vec<String> {
         self.engine.read(|cluster| {
-            let theirs = |token: &&AccessToken| now < token.expires && token.rights.person() == Some(person);
+            let theirs =
+                |token: &&AccessToken| now < token.expires && token.rights.person() == Some(person);
             cluster.access_tokens(account).filter(theirs).map(|token| token.name.clone()).collect()
         })
     }
@@ -206,8 +225,10 @@ pub async fn sign_in(engine: &Engine, user: &User) -> Result<(), String> {
     if !engine.read(|cluster| cluster.is_newcomer(user)) {
         return Ok(());
     }
-    let action =
-        Action::PersonChange { name: user.name.clone(), change: PersonChange::SignIn { id: user.id } };
+    let action = Action::PersonChange {
+        name: user.name.clone(),
+        change: PersonChange::SignIn { id: user.id },
+    };
     let reply = engine.propose(keys::CLUSTER, action).await.map_err(|error| error.to_string())?;
     reply.map(drop).map_err(|refusal| refusal.to_string())
 }
@@ -227,6 +248,7 @@ fn is_let_in(cluster: &Cluster, worker: &str) -> Result<(), String> {
     }
     let name = cluster.member(worker).map_or(worker, |member| member.name.as_str());
     Err(format!(
-        "the cluster does not let users of this machine in without a key yet; an operator does with `lote host trust {name}`"
+        "the cluster does not let users of this machine in without a key yet; an operator does \
+         with `lote host trust {name}`"
     ))
 }

@@ -10,10 +10,12 @@
 //!  └─ old_jobs                      task that deletes old jobs
 //! ```
 //!
-//! Actors hold only data that can be rebuilt from the replicated state; data that must survive is proposed to the engine. actix does not
-//! restart an actor after a panic, so the supervisor does. Each handler, timer and `started` of a group runs under [`guard`]. After an
-//! error, a panic or a missed progress check, the supervisor drops the group's actors (one generation) and builds new ones. Sessions
-//! propose their hosts' reports directly, not through the groups, so running tasks never notice a restart.
+//! Actors hold only data that can be rebuilt from the replicated state; data that must survive is
+//! proposed to the engine. actix does not restart an actor after a panic, so the supervisor does.
+//! Each handler, timer and `started` of a group runs under [`guard`]. After an error, a panic or a
+//! missed progress check, the supervisor drops the group's actors (one generation) and builds new
+//! ones. Sessions propose their hosts' reports directly, not through the groups, so running tasks
+//! never notice a restart.
 
 pub mod autoscaler;
 mod cluster_supervisor;

@@ -1,4 +1,5 @@
-//! Files with the cluster's state, which has its keys. Their closed folder is not enough: `/proc/PID/fd` leads past it to an open file.
+//! Files with the cluster's state, which has its keys. Their closed folder is not enough:
+//! `/proc/PID/fd` leads past it to an open file.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -12,7 +13,8 @@ pub fn create(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create(true).truncate(true).mode(OWNER_ONLY).open(path)
 }
 
-/// Closes a file of an earlier release or of a library to other users. A file system without modes must not stop the coordinator.
+/// Closes a file of an earlier release or of a library to other users. A file system without modes
+/// must not stop the coordinator.
 pub fn restrict(path: &Path) {
     if let Err(error) = fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY)) {
         tracing::warn!(%error, path = %path.display(), "could not close a file to other users; only its folder protects it");

@@ -6,16 +6,18 @@
 //!   │ reads           └── replies ◄── state_machine ◄──┘
 //!   └── memory, store ◄── applier (its own thread) ──► store (rows and position in one batch), snapshots
 //! ```
-//! On a member that does not lead, the driver sends its batches to the leader instead ([`forward`]); openraft speaks
-//! to the other members through [`transport`] and [`serve`], over libp2p.
+//! On a member that does not lead, the driver sends its batches to the leader instead
+//! ([`forward`]); openraft speaks to the other members through [`transport`] and [`serve`], over
+//! libp2p.
 //!
-//! Threads: `lote-raft` runs openraft, the driver and the streams to other members on a tokio runtime of its own and
-//! never waits for a disk (the swarm below the streams has tasks of its own on the main runtime);
-//! `lote-log` writes and syncs the log; `lote-apply` alone changes the state; `lote-flush` flushes the store now
-//! and then.
+//! Threads: `lote-raft` runs openraft, the driver and the streams to other members on a tokio
+//! runtime of its own and never waits for a disk (the swarm below the streams has tasks of its own
+//! on the main runtime); `lote-log` writes and syncs the log; `lote-apply` alone changes the state;
+//! `lote-flush` flushes the store now and then.
 //!
-//! The log and the vote survive a crash, up to the last acknowledged entry ([`log`]). The store lags, and catches up from the log
-//! at the next start. A damaged store is rebuilt from snapshot and log ([`folder`]).
+//! The log and the vote survive a crash, up to the last acknowledged entry ([`log`]). The store
+//! lags, and catches up from the log at the next start. A damaged store is rebuilt from snapshot
+//! and log ([`folder`]).
 
 mod apply;
 mod clock;
@@ -72,12 +74,14 @@ const MIB: u64 = 1024 * 1024;
 pub struct Config {
     /// The data folder; created if it is missing.
     pub folder: PathBuf,
-    /// Entries between two snapshots. `None`: a snapshot is built when the log outgrows the last snapshot.
+    /// Entries between two snapshots. `None`: a snapshot is built when the log outgrows the last
+    /// snapshot.
     pub snapshot_entries: Option<u64>,
     /// The number of entries that stay in the log after a snapshot covers them.
     pub keep_entries: u64,
-    /// Bounds on the log size that triggers a snapshot. A log below the lower bound (a few segments) never triggers a snapshot. A log above
-    /// the upper bound always does, because its index takes memory.
+    /// Bounds on the log size that triggers a snapshot. A log below the lower bound (a few
+    /// segments) never triggers a snapshot. A log above the upper bound always does, because its
+    /// index takes memory.
     pub log_bytes: RangeInclusive<u64>,
     /// Size at which a segment of the log is closed.
     pub segment_bytes: u64,
@@ -107,8 +111,9 @@ impl Config {
 pub enum Start {
     /// The first member of a new cluster; it gets the number 1.
     Found { me: Member },
-    /// Starts with an empty folder and waits until the leader adds `member`. The number must be new, because a member that lost its log may
-    /// have forgotten votes. A folder that was recovered after joining keeps its higher number.
+    /// Starts with an empty folder and waits until the leader adds `member`. The number must be
+    /// new, because a member that lost its log may have forgotten votes. A folder that was
+    /// recovered after joining keeps its higher number.
     Join { member: MemberId },
     /// Requires an existing member's folder.
     Resume,
@@ -129,38 +134,41 @@ pub enum Error {
     #[error("`{path}` cannot be used by this build: {why}")]
     NewerFormat { path: PathBuf, why: Unsupported },
     #[error(
-        "`{path}` is not a data folder of Lote, or its version is unreadable; if it was one, see `lote recover`"
+        "`{path}` is not a data folder of Lote, or its version is unreadable; if it was one, see \
+         `lote recover`"
     )]
     Unversioned { path: PathBuf },
     #[error(
-        "`{path}` is missing or unreadable although this member has run before, so its number is unknown; \
-         see `lote recover`"
+        "`{path}` is missing or unreadable although this member has run before, so its number is \
+         unknown; see `lote recover`"
     )]
     MemberUnknown { path: PathBuf },
     #[error("a recovery of `{path}` was interrupted; finish it with `lote recover`")]
     Unfinished { path: PathBuf },
-    /// No state can be recovered. This is an error, because continuing with an empty state would hide the loss.
+    /// No state can be recovered. This is an error, because continuing with an empty state would
+    /// hide the loss.
     #[error(
-        "nothing of the state in `{path}` is left: no snapshot and no stored state can be read, and the log does not \
-         reach back to the beginning; bring a backup back with `lote restore`"
+        "nothing of the state in `{path}` is left: no snapshot and no stored state can be read, \
+         and the log does not reach back to the beginning; bring a backup back with `lote restore`"
     )]
     NothingLeft { path: PathBuf },
     #[error("`{path}` is no coordinator's data folder: it has neither `raft` nor `state`")]
     NoCoordinator { path: PathBuf },
     #[error("`{path}` is there already; choose another folder")]
     Exists { path: PathBuf },
-    /// An error from the log, including the loss of acknowledged writes (such as [`log::Error::BehindMark`]).
+    /// An error from the log, including the loss of acknowledged writes (such as
+    /// [`log::Error::BehindMark`]).
     #[error(transparent)]
     Log(#[from] log::Error),
     #[error(
-        "the state cannot be rebuilt: the log begins after entry {purged} and the snapshot ends at {snapshot:?}; \
-         see `lote recover`"
+        "the state cannot be rebuilt: the log begins after entry {purged} and the snapshot ends \
+         at {snapshot:?}; see `lote recover`"
     )]
     StateLost { snapshot: Option<u64>, purged: u64 },
     /// The log is undamaged, but lacks acknowledged writes.
     #[error(
-        "the log is an older copy of itself: it ends at entry {last:?}, or its vote is from before, and the state has \
-         entry {applied}; see `lote recover`"
+        "the log is an older copy of itself: it ends at entry {last:?}, or its vote is from \
+         before, and the state has entry {applied}; see `lote recover`"
     )]
     LogOlder { last: Option<u64>, applied: u64 },
     #[error(transparent)]
@@ -174,7 +182,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the cause if the only problem is that this build does not support the data's cluster version.
+    /// Returns the cause if the only problem is that this build does not support the data's cluster
+    /// version.
     fn unsupported(&self) -> Option<&Unsupported> {
         use crate::store::Error as Store;
         match self {
@@ -187,7 +196,8 @@ impl Error {
     }
 }
 
-/// Converts a failure to load the state at `path` into an error that names the remedy: another build, or a recovery.
+/// Converts a failure to load the state at `path` into an error that names the remedy: another
+/// build, or a recovery.
 fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
     let path = path.to_owned();
     move |error| match error {
@@ -196,14 +206,16 @@ fn load_error(path: &Path) -> impl FnOnce(LoadError) -> Error {
     }
 }
 
-/// Opens or creates the data folder of a single-member cluster without a network. Returns once the member leads and has applied everything
-/// in its log. The engine answers `NoQuorum` after [`Replica::shutdown`].
+/// Opens or creates the data folder of a single-member cluster without a network. Returns once the
+/// member leads and has applied everything in its log. The engine answers `NoQuorum` after
+/// [`Replica::shutdown`].
 pub async fn open(config: Config) -> Result<(Engine, Replica), Error> {
     open_member(config, Start::Found { me: Member::default() }, None).await
 }
 
-/// Opens or creates a member's data folder, and returns once the member runs. A sole voter also leads by then and has applied its whole
-/// log. The caller maintains the network's allow-list; the members' addresses are added automatically from Raft's membership.
+/// Opens or creates a member's data folder, and returns once the member runs. A sole voter also
+/// leads by then and has applied its whole log. The caller maintains the network's allow-list; the
+/// members' addresses are added automatically from Raft's membership.
 pub async fn open_member(
     config: Config,
     start: Start,

@@ -1,7 +1,9 @@
-//! Holds the jobs of a cluster that was restored from a backup: they may have run since, and would overwrite their own results.
+//! Holds the jobs of a cluster that was restored from a backup: they may have run since, and would
+//! overwrite their own results.
 //!
-//! `lote restore` leaves the state as it was, so that its hash can be compared, and only marks the folder. The coordinator holds the jobs
-//! at its first start, before any worker can connect, and then removes the mark.
+//! `lote restore` leaves the state as it was, so that its hash can be compared, and only marks the
+//! folder. The coordinator holds the jobs at its first start, before any worker can connect, and
+//! then removes the mark.
 
 use crate::engine::Engine;
 use crate::members::insist;
@@ -31,7 +33,8 @@ pub(crate) async fn hold_jobs(engine: &Engine, folder: &Path) -> Result<(), Erro
         return Ok(());
     }
 
-    let jobs: Vec<JobRecord> = engine.read(|cluster| cluster.jobs_to_hold_after_restore().cloned().collect());
+    let jobs: Vec<JobRecord> =
+        engine.read(|cluster| cluster.jobs_to_hold_after_restore().cloned().collect());
     if !jobs.is_empty() {
         hold(engine, &jobs).await?;
     }
@@ -46,7 +49,8 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
             insist(engine, action).await??;
         }
         tracing::warn!(
-            "the restored jobs may have run since the backup, and are held until `{RELEASE}`: {ids}"
+            "the restored jobs may have run since the backup, and are held until `{RELEASE}`: \
+             {ids}"
         );
         return Ok(());
     }
@@ -63,12 +67,14 @@ async fn hold(engine: &Engine, jobs: &[JobRecord]) -> Result<(), crate::members:
         }
     }
     tracing::warn!(
-        "the restored jobs may have run since the backup, and are held until `lote job release {ids}`"
+        "the restored jobs may have run since the backup, and are held until `lote job release \
+         {ids}`"
     );
     Ok(())
 }
 
 /// The commands that hold or release restored jobs.
 pub(crate) fn actions(jobs: &[JobKey], are_held: bool) -> impl Iterator<Item = Action> {
-    jobs.chunks(JOBS_PER_COMMAND).map(move |jobs| Action::RestoredJobs { jobs: jobs.to_vec(), are_held })
+    jobs.chunks(JOBS_PER_COMMAND)
+        .map(move |jobs| Action::RestoredJobs { jobs: jobs.to_vec(), are_held })
 }

@@ -1,4 +1,5 @@
-//! A running coordinator: replica, network, actor tree and the two HTTP servers, started and stopped as one.
+//! A running coordinator: replica, network, actor tree and the two HTTP servers, started and
+//! stopped as one.
 
 use crate::api::batch::BatchApi;
 use crate::api::blob::BlobApi;
@@ -51,8 +52,8 @@ use tokio::task::JoinHandle;
 
 /// Maximum number of host sessions being opened or served at once. Further sessions are refused.
 const SESSIONS_MAX: usize = 10_000;
-/// Maximum number of content streams served at once; each holds about one chunk in memory. Further streams wait, and the network eventually
-/// refuses them as busy.
+/// Maximum number of content streams served at once; each holds about one chunk in memory. Further
+/// streams wait, and the network eventually refuses them as busy.
 const CONVERSATIONS_MAX: usize = 256;
 /// How often the settings that `lote.env` holds are checked for a change.
 const SETTINGS_LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -70,12 +71,14 @@ pub struct CoordinatorConfig {
     pub p2p_bind: SocketAddr,
     /// Whether to discover other members on the local network.
     pub discover: bool,
-    /// Members admitted without a token because the caller starts them itself, such as the workers of `lote up`.
+    /// Members admitted without a token because the caller starts them itself, such as the workers
+    /// of `lote up`.
     pub admit: Vec<Admission>,
     pub front: Front,
     /// Extra settings of a cluster that others can join.
     pub joinable: Option<Joinable>,
-    /// The information that this coordinator received when it joined; `None` for the coordinator that created the cluster.
+    /// The information that this coordinator received when it joined; `None` for the coordinator
+    /// that created the cluster.
     pub joined: Option<JoinInfo>,
     pub lease_ms: u64,
     /// Settings for the garbage collection, repair and verification of chunks.
@@ -90,12 +93,15 @@ impl CoordinatorConfig {
         self.joinable.as_ref().is_none_or(|joinable| joinable.is_embedded)
     }
 
-    /// Creates the builder of messages for hosts, with a Batch endpoint that the tasks' machines can reach.
+    /// Creates the builder of messages for hosts, with a Batch endpoint that the tasks' machines
+    /// can reach.
     fn message_builder(&self, endpoints: &Endpoints) -> MessageBuilder {
         match self.joinable.as_ref().zip(endpoints.join.as_ref()) {
             Some((joinable, address)) if joinable.is_embedded => {
-                let https =
-                    Https { tls: joinable.tls.clone(), authority: joinable.authority.certificate.clone() };
+                let https = Https {
+                    tls: joinable.tls.clone(),
+                    authority: joinable.authority.certificate.clone(),
+                };
                 let front = Front { https: Some(https), ..self.front.clone() };
                 MessageBuilder::new(&format!("https://{address}"), &endpoints.blob, &front)
             }
@@ -173,20 +179,24 @@ struct Listeners {
 
 impl Listeners {
     fn bind(config: &CoordinatorConfig) -> Result<Listeners, Error> {
-        // The flag to name in an error: `lote up` takes ports, `lote coordinator` takes bind addresses.
+        // The flag to name in an error: `lote up` takes ports, `lote coordinator` takes bind
+        // addresses.
         let flag = |up, member| if config.is_embedded() { up } else { member };
         let batch = bind(config.batch_bind, flag("--batch-port", "--batch-bind"))?;
         let blob = bind(config.blob_bind, flag("--blob-port", "--blob-bind"))?;
-        // The network layer binds this address later. A trial bind here gives the same clear error as for the other ports.
+        // The network layer binds this address later. A trial bind here gives the same clear error
+        // as for the other ports.
         drop(bind(config.p2p_bind, flag("--p2p-port", "--p2p-bind"))?);
         let join_flag = flag("--join-port", "--join-bind");
-        let join = config.joinable.as_ref().map(|joinable| bind(joinable.bind, join_flag)).transpose()?;
+        let join =
+            config.joinable.as_ref().map(|joinable| bind(joinable.bind, join_flag)).transpose()?;
         Ok(Listeners { batch, blob, join })
     }
 }
 
 impl Coordinator {
-    /// Opens the data folder and starts serving; also schedules whenever this member is the leader. Needs a running actix system.
+    /// Opens the data folder and starts serving; also schedules whenever this member is the leader.
+    /// Needs a running actix system.
     pub fn start(config: CoordinatorConfig) -> LocalBoxFuture<'static, Result<Coordinator, Error>> {
         Coordinator::start_with(config, TestOverrides::default())
     }
@@ -201,7 +211,8 @@ impl Coordinator {
 
     /// Like [`Coordinator::start`], with test overrides for the layers above replication.
     ///
-    /// The future is boxed so that the servers are compiled only here, not again in every crate that starts a coordinator.
+    /// The future is boxed so that the servers are compiled only here, not again in every crate
+    /// that starts a coordinator.
     pub fn start_with(
         config: CoordinatorConfig,
         seams: TestOverrides,
@@ -217,18 +228,23 @@ impl Coordinator {
         let Listeners { batch, blob, join: join_port } = Listeners::bind(&config)?;
         let folder = |source| Error::Folder { path: config.data_dir.clone(), source };
         std::fs::create_dir_all(&config.data_dir).map_err(folder)?;
-        // Make the folder private: it holds the account keys, and tasks may run on this machine as other users.
+        // Make the folder private: it holds the account keys, and tasks may run on this machine as
+        // other users.
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
         std::fs::set_permissions(&config.data_dir, private).map_err(folder)?;
         let batch_address = batch.local_addr().map_err(folder)?;
         let blob_address = blob.local_addr().map_err(folder)?;
-        let join_address = join_port.as_ref().map(TcpListener::local_addr).transpose().map_err(folder)?;
+        let join_address =
+            join_port.as_ref().map(TcpListener::local_addr).transpose().map_err(folder)?;
 
         let identity = Identity::load_or_create(&config.data_dir.join("identity"))?;
         let listen = network::multiaddr(&config.p2p_bind.ip().to_string(), config.p2p_bind.port());
         let network = network::Config::new(identity, vec![listen]);
-        let network = Network::start(network::Config { discover: config.discover, ..network }).await?;
-        let url = |address| join::base_url(config.joinable.as_ref(), config.front.https.is_some(), address);
+        let network =
+            Network::start(network::Config { discover: config.discover, ..network }).await?;
+        let url = |address| {
+            join::base_url(config.joinable.as_ref(), config.front.https.is_some(), address)
+        };
         let endpoints = Endpoints {
             batch: url(batch_address),
             blob: url(blob_address),
@@ -243,7 +259,13 @@ impl Coordinator {
                 ("coordinator".to_owned(), addresses)
             }
         };
-        let seat = OwnMember::new(network.peer(), name, addresses, endpoints.clone(), config.joined.clone());
+        let seat = OwnMember::new(
+            network.peer(),
+            name,
+            addresses,
+            endpoints.clone(),
+            config.joined.clone(),
+        );
         let (publisher, members) = match seams.directory {
             Some(directory) => (None, directory),
             None => {
@@ -257,8 +279,10 @@ impl Coordinator {
         background.spawn("admitting members", directory::admit(network.clone(), members.clone()));
 
         let mut folder = replication::Config::new(config.data_dir.clone());
-        folder.elsewhere = config.joinable.as_ref().map_or_else(Vec::new, |joinable| joinable.peers.clone());
-        let (engine, replica) = replication::open_member(folder, seat.start(), Some(network.clone())).await?;
+        folder.elsewhere =
+            config.joinable.as_ref().map_or_else(Vec::new, |joinable| joinable.peers.clone());
+        let (engine, replica) =
+            replication::open_member(folder, seat.start(), Some(network.clone())).await?;
         let replica = Arc::new(replica);
         let room = Arc::new(replication::ContentRoom::below(&config.data_dir));
         let known = CopiesStatus::open(&config.data_dir.join("chunks"));
@@ -266,10 +290,11 @@ impl Coordinator {
         let telling = conditions::serve(network.accept(Protocol::Condition)?, own.clone());
         background.spawn("telling others what is wrong here", telling);
         let versions = Versions::new(engine.clone(), network.clone());
-        background.spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
+        background
+            .spawn("telling others the build", versions::serve(network.accept(Protocol::Build)?));
         if replica.leadership().borrow().is_ours {
-            // A member that leads this early is the only voter, so it initialises the cluster. In a new cluster, these are the first
-            // commands.
+            // A member that leads this early is the only voter, so it initialises the cluster. In a
+            // new cluster, these are the first commands.
             let settings = config.joinable.as_ref().map(|joinable| &joinable.settings);
             let undecided = join::embedded::undecided(&engine, &config.admit);
             let founding = InitialClusterSetup {
@@ -278,7 +303,8 @@ impl Coordinator {
                 admit: config.admit.clone(),
             };
             members::found(&engine, &seat, &founding, replica.only_voter()).await?;
-            // A single-coordinator cluster starts at the newest supported cluster version, unless an operator has put upgrades on hold.
+            // A single-coordinator cluster starts at the newest supported cluster version, unless
+            // an operator has put upgrades on hold.
             versions.raise().await;
             crate::restored::hold_jobs(&engine, &config.data_dir).await?;
             if config.is_embedded() {
@@ -288,7 +314,8 @@ impl Coordinator {
             tokio::spawn(members::announce(engine.clone(), seat.admission()));
         }
         let farewells = Farewells::default();
-        // Do not start this earlier: after a recovery, the state still names members that Raft must not contact.
+        // Do not start this earlier: after a recovery, the state still names members that Raft must
+        // not contact.
         replica.keep_membership(members::CoordinatorRoster {
             engine: engine.clone(),
             leadership: replica.leadership(),
@@ -326,7 +353,8 @@ impl Coordinator {
         background.spawn("accepting sessions of hosts", sessions);
 
         let chunks = ChunkStore::open(&config.data_dir.join("chunks"))?.with_room(room);
-        let files = Arc::new(HostFiles::new(engine.clone(), network.clone(), leadership.clone(), builder));
+        let files =
+            Arc::new(HostFiles::new(engine.clone(), network.clone(), leadership.clone(), builder));
         let serving = node_files::serve(network.accept(Protocol::Files)?, Arc::clone(&files));
         background.spawn("passing on files of nodes", serving);
         let serving = crate::tunnels::serve(network.accept(Protocol::Tunnel)?, Arc::clone(&files));
@@ -341,8 +369,10 @@ impl Coordinator {
             authority: config.front.https.as_ref().and_then(Https::fingerprint),
             peer: network.peer().to_string(),
         };
-        background
-            .spawn("letting people in", passes::serve(network.accept(Protocol::People)?, passes.clone()));
+        background.spawn(
+            "letting people in",
+            passes::serve(network.accept(Protocol::People)?, passes.clone()),
+        );
         let metrics = Arc::new(Metrics::default());
         let monitoring = Monitoring {
             engine: engine.clone(),
@@ -368,7 +398,8 @@ impl Coordinator {
         let storage = storage.with_replicas(replicas.clone()).with_quota(engine.clone());
         let blob_api = BlobApi::new(storage.clone(), &config.account_name);
         let is_leader = move || leadership.borrow().is_ours;
-        background.spawn("sweeping deleted blobs", crate::data::sweeper::run(storage.clone(), is_leader));
+        background
+            .spawn("sweeping deleted blobs", crate::data::sweeper::run(storage.clone(), is_leader));
         let upkeep = Upkeep::new(
             storage.clone(),
             network.clone(),
@@ -394,7 +425,8 @@ impl Coordinator {
             known,
         };
         for protocol in [Protocol::Data, Protocol::Output] {
-            let serving = accept_data(network.accept(protocol)?, blob_api.clone(), replicas.clone());
+            let serving =
+                accept_data(network.accept(protocol)?, blob_api.clone(), replicas.clone());
             background.spawn("moving content", serving);
         }
         let swarm = Swarm::new(storage.chunks, holdings);
@@ -453,7 +485,8 @@ impl Coordinator {
                 Arc::new(move |cfg| crate::api::blob::service(cfg, blob_api.clone())),
             )?,
         ];
-        if let (Some(listener), Some(doors), Some(joinable)) = (join_port, doors, &config.joinable) {
+        if let (Some(listener), Some(doors), Some(joinable)) = (join_port, doors, &config.joinable)
+        {
             let tls = Some(joinable.tls.clone());
             let configure: Arc<Configure> = Arc::new(move |cfg| {
                 join::server::service(cfg, doors.clone());
@@ -481,7 +514,8 @@ impl Coordinator {
         })
     }
 
-    /// From now on, runs a shell command whenever the cluster's status changes. The file `memory` keeps the last reported status.
+    /// From now on, runs a shell command whenever the cluster's status changes. The file `memory`
+    /// keeps the last reported status.
     pub fn report_status_to(&self, command: String, memory: PathBuf) {
         self.background.spawn(
             "reporting the status",
@@ -520,8 +554,9 @@ impl Coordinator {
         self.join_address
     }
 
-    /// Waits until the replica stops on its own ([`Replica::stopped`]) or an essential background task ends, and returns the reason. The
-    /// process must then exit, because the in-memory state may hold a partly applied entry.
+    /// Waits until the replica stops on its own ([`Replica::stopped`]) or an essential background
+    /// task ends, and returns the reason. The process must then exit, because the in-memory state
+    /// may hold a partly applied entry.
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.replica.stopped() => reason,
@@ -529,7 +564,8 @@ impl Coordinator {
         }
     }
 
-    /// Creates a single-use link that signs a browser in to the console with the rights of this account's key. Returns the link's URL path.
+    /// Creates a single-use link that signs a browser in to the console with the rights of this
+    /// account's key. Returns the link's URL path.
     pub async fn console_link(&self, account: &str) -> Option<String> {
         let account = self.engine.read(|cluster| Some(cluster.account_by_name(account)?.0))?;
         console_tokens::link(&self.batch_api, account, Rights::All, LINK_MS).await.ok()
@@ -548,8 +584,9 @@ impl Coordinator {
     /// Waits until the account's newest key differs from `known`, and returns the new key.
     pub async fn other_key(&self, account: &str, known: &[u8]) -> Vec<u8> {
         loop {
-            let newest =
-                self.engine.read(|cluster| cluster.account_by_name(account)?.1.keys.first().cloned());
+            let newest = self
+                .engine
+                .read(|cluster| cluster.account_by_name(account)?.1.keys.first().cloned());
             if let Some(key) = newest.filter(|key| key != known) {
                 return key;
             }
@@ -563,7 +600,9 @@ impl Coordinator {
         self.engine.read(|cluster| {
             let others = cluster.coordinators().filter(|member| member.peer != own);
             let others = others.filter_map(|member| member.endpoints.as_ref());
-            others.map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() }).collect()
+            others
+                .map(|there| Interfaces { batch: there.batch.clone(), blob: there.blob.clone() })
+                .collect()
         })
     }
 
@@ -580,8 +619,14 @@ impl Coordinator {
 
     /// Whether a host has a session here.
     pub async fn has_session(&self, peer: PeerId) -> bool {
-        let host = self.engine.read(|cluster| cluster.host_by_peer(&peer.to_string()).map(|host| host.key.0));
-        self.tree.hosts().await.iter().any(|facts| Some(facts.host) == host && facts.session.is_some())
+        let host = self
+            .engine
+            .read(|cluster| cluster.host_by_peer(&peer.to_string()).map(|host| host.key.0));
+        self.tree
+            .hosts()
+            .await
+            .iter()
+            .any(|facts| Some(facts.host) == host && facts.session.is_some())
     }
 
     /// Stops the servers, then the actors, then replication.
@@ -616,7 +661,9 @@ async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members:
         tokio::spawn(async move {
             match tree.session_parts().await {
                 Some(parts) => host_session::serve(parts, peer.to_string(), stream).await,
-                None => host_session::redirect(directions(&tree.leadership(), &members), stream).await,
+                None => {
+                    host_session::redirect(directions(&tree.leadership(), &members), stream).await
+                }
             }
             drop(place);
         });
@@ -626,7 +673,8 @@ async fn accept_sessions(mut incoming: Incoming, tree: Arc<LeaderTree>, members:
 fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
     let mut coordinators = members.coordinators();
     // A leader whose actors are not ready yet must not redirect the host to itself.
-    let leader = leadership.leader.as_ref().filter(|leader| !leadership.is_ours && !leader.peer.is_empty());
+    let leader =
+        leadership.leader.as_ref().filter(|leader| !leadership.is_ours && !leader.peer.is_empty());
     if let Some(leader) = leader
         && !coordinators.iter().any(|member| member.peer == leader.peer)
     {
@@ -634,7 +682,11 @@ fn directions(leadership: &Leadership, members: &Directory) -> LeaderRedirect {
         let addresses = leader.addresses.clone();
         coordinators.push(Member { peer, role: Role::Coordinator, addresses, storage: None });
     }
-    LeaderRedirect { term: leadership.term, leader: leader.map(|leader| leader.peer.clone()), coordinators }
+    LeaderRedirect {
+        term: leadership.term,
+        leader: leader.map(|leader| leader.peer.clone()),
+        coordinators,
+    }
 }
 
 async fn accept_data(mut incoming: Incoming, api: BlobApi, replicas: Replicas) {
@@ -642,7 +694,8 @@ async fn accept_data(mut incoming: Incoming, api: BlobApi, replicas: Replicas) {
     while let Some((peer, mut stream)) = incoming.next().await {
         let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
         let api = api.clone();
-        // Peers are identified by id here, not by IP address, so a signature restricted to addresses cannot be checked.
+        // Peers are identified by id here, not by IP address, so a signature restricted to
+        // addresses cannot be checked.
         let is_coordinator = replicas.is_coordinator(peer);
         let caller = Caller { peer: Some(peer), address: None, is_coordinator };
         tokio::spawn(async move {

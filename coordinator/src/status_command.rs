@@ -1,7 +1,8 @@
 //! Runs the operator's command when the first line of `lote status` changes.
 //!
-//! Each coordinator that has such a command runs it, leader or not: the loss of the leader is among the things to report. The last reported
-//! status is kept on disk, so that a restart neither repeats a report nor loses the one that all is well again.
+//! Each coordinator that has such a command runs it, leader or not: the loss of the leader is among
+//! the things to report. The last reported status is kept on disk, so that a restart neither
+//! repeats a report nor loses the one that all is well again.
 
 use crate::api::native::health;
 use crate::api::native::status::{StatusSources, Viewer};
@@ -81,10 +82,14 @@ mod tests {
 
     #[test]
     fn another_machine_is_a_change_and_another_figure_is_none() {
-        let of =
-            |problem: &str| fingerprint(&Health { problems: vec![problem.to_owned()], ..Health::default() });
+        let of = |problem: &str| {
+            fingerprint(&Health { problems: vec![problem.to_owned()], ..Health::default() })
+        };
         assert_ne!(of("worker w1 is lost"), of("worker w2 is lost"));
         assert_eq!(of("the clock is 61 s ahead"), of("the clock is 62 s ahead"));
-        assert_eq!(of("the disk is full (3 MiB are free)"), of("the disk is full (2 MiB are free)"));
+        assert_eq!(
+            of("the disk is full (3 MiB are free)"),
+            of("the disk is full (2 MiB are free)")
+        );
     }
 }

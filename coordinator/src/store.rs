@@ -1,5 +1,6 @@
-//! `Store`: ordered keys, atomic batches, range scans. It holds the materialised job state; the source of truth is the
-//! Raft log. The two implementations, sled and memory, share one conformance suite.
+//! `Store`: ordered keys, atomic batches, range scans. It holds the materialised job state; the
+//! source of truth is the Raft log. The two implementations, sled and memory, share one conformance
+//! suite.
 
 mod behind;
 mod frozen;
@@ -47,12 +48,13 @@ impl From<lote_shared::protocol::codec::Error> for Error {
     }
 }
 
-/// A key-value store with ordered byte keys. Methods may be called from several threads; batches are atomic.
+/// A key-value store with ordered byte keys. Methods may be called from several threads; batches
+/// are atomic.
 pub trait Store: Debug + Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
 
-    /// Calls `each` for rows with `start <= key < end`, in order, until it returns false. The scan is not a consistent
-    /// snapshot if batches are written concurrently.
+    /// Calls `each` for rows with `start <= key < end`, in order, until it returns false. The scan
+    /// is not a consistent snapshot if batches are written concurrently.
     fn scan(
         &self,
         start: &[u8],
@@ -60,7 +62,8 @@ pub trait Store: Debug + Send + Sync + 'static {
         each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error>;
 
-    /// Applies the writes atomically and in order; they are visible when this returns, and durable after [`Store::flush`].
+    /// Applies the writes atomically and in order; they are visible when this returns, and durable
+    /// after [`Store::flush`].
     fn write(&self, batch: &[Write]) -> Result<(), Error>;
 
     /// Makes all earlier writes durable, so that they survive if the process is killed.

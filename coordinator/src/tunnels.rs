@@ -1,6 +1,8 @@
-//! Tunnels to running tasks: their terminals, and ports of their machines (`shared::protocol::tunnel`).
+//! Tunnels to running tasks: their terminals, and ports of their machines
+//! (`shared::protocol::tunnel`).
 //!
-//! As with files of nodes, a coordinator that has no connection to the host asks the leader, which passes on all bytes.
+//! As with files of nodes, a coordinator that has no connection to the host asks the leader, which
+//! passes on all bytes.
 
 use crate::node_files::{HostFiles, OPEN_TIMEOUT, REQUEST_TIMEOUT};
 use lote_shared::network::{Incoming, Protocol, Stream, StreamError};
@@ -9,13 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Timeout for the host's answer. It allows for the host waiting for the task's process or for a port.
+/// Timeout for the host's answer. It allows for the host waiting for the task's process or for a
+/// port.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 const AWAY: &str =
     "the machine of the task does not answer now, or its worker is older than this coordinator";
 
 impl HostFiles {
-    /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the stream. The error is a message for the user.
+    /// Opens a tunnel to a task. Returns how much data the tunnel has already carried, and the
+    /// stream. The error is a message for the user.
     pub async fn reach(&self, request: &Request) -> Result<(u64, Stream), String> {
         let away = || AWAY.to_owned();
         let host = self.peer_of(request.node).ok_or_else(away)?;
@@ -49,7 +53,8 @@ impl HostFiles {
     }
 }
 
-/// Relays other coordinators' tunnels until the network ends. The network layer limits the number of streams.
+/// Relays other coordinators' tunnels until the network ends. The network layer limits the number
+/// of streams.
 pub async fn serve(mut incoming: Incoming, hosts: Arc<HostFiles>) {
     while let Some((peer, stream)) = incoming.next().await {
         let hosts = Arc::clone(&hosts);

@@ -1,8 +1,10 @@
-//! Tracks which cluster versions the coordinators support, and raises the version in the replicated state.
+//! Tracks which cluster versions the coordinators support, and raises the version in the replicated
+//! state.
 //!
-//! Every coordinator reports its build to the others ([`serve`]), and periodically asks for their builds ([`Versions`]) and their health
-//! ([`conditions`]). The answers are kept only in memory. They appear in `lote status`, and the leader includes them in its proposal to
-//! raise the version, so that the state machine can check it. The rules are in [`crate::state::version`].
+//! Every coordinator reports its build to the others ([`serve`]), and periodically asks for their
+//! builds ([`Versions`]) and their health ([`conditions`]). The answers are kept only in memory.
+//! They appear in `lote status`, and the leader includes them in its proposal to raise the version,
+//! so that the state machine can check it. The rules are in [`crate::state::version`].
 
 use crate::clock;
 use crate::conditions;
@@ -22,7 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Interval between polling rounds. A version raise follows about this long after the last coordinator is upgraded.
+/// Interval between polling rounds. A version raise follows about this long after the last
+/// coordinator is upgraded.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 /// A coordinator that does not answer within this time counts as silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -32,7 +35,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub struct CoordinatorBuild {
     pub software: String,
     pub supported: SupportedVersions,
-    /// The coordinator's health. For the local coordinator this is only the default value; use [`conditions::Own`] instead.
+    /// The coordinator's health. For the local coordinator this is only the default value; use
+    /// [`conditions::Own`] instead.
     pub condition: Condition,
 }
 
@@ -57,7 +61,8 @@ impl Versions {
         Versions { engine, network, own, asked: Arc::default(), refreshed: Arc::default() }
     }
 
-    /// The coordinators' builds by peer id, including the local one. Omits coordinators that did not answer.
+    /// The coordinators' builds by peer id, including the local one. Omits coordinators that did
+    /// not answer.
     pub fn told(&self) -> BTreeMap<String, CoordinatorBuild> {
         let own = CoordinatorBuild {
             software: version::software().to_owned(),
@@ -78,8 +83,9 @@ impl Versions {
         })
     }
 
-    /// Polls the other coordinators and, while this one leads, raises the version when all are ready. Also writes the current version to
-    /// the data folder, so that a build that does not support it refuses to start. Runs until dropped.
+    /// Polls the other coordinators and, while this one leads, raises the version when all are
+    /// ready. Also writes the current version to the data folder, so that a build that does not
+    /// support it refuses to start. Runs until dropped.
     pub async fn keep(self, leadership: watch::Receiver<Leadership>, folder: PathBuf) {
         let mut noted = None;
         loop {
@@ -95,15 +101,17 @@ impl Versions {
         }
     }
 
-    /// Polls every coordinator not known to be silent, so that their answers are no older than this call. A coordinator lost since the last
-    /// round delays the call until the timeout. Only [`Versions::keep`] polls coordinators known to be silent.
+    /// Polls every coordinator not known to be silent, so that their answers are no older than this
+    /// call. A coordinator lost since the last round delays the call until the timeout. Only
+    /// [`Versions::keep`] polls coordinators known to be silent.
     pub async fn refresh(&self) {
         let called = clock::monotonic();
         // One round serves all callers that were waiting for the lock.
         let mut refreshed = self.refreshed.lock().await;
         if *refreshed <= called {
             *refreshed = clock::monotonic();
-            let silent = |peer: &str| self.asked.lock().get(peer).is_some_and(|(_, told)| told.is_none());
+            let silent =
+                |peer: &str| self.asked.lock().get(peer).is_some_and(|(_, told)| told.is_none());
             self.ask(|peer| !silent(peer)).await;
         }
     }
@@ -131,7 +139,9 @@ impl Versions {
         if let UpgradePlan::Raise { to, witnesses } = self.prospect() {
             match self.engine.propose(keys::CLUSTER, Action::VersionRaise { to, witnesses }).await {
                 Ok(Ok(_)) => tracing::info!(version = to.0, "raised the cluster version"),
-                Ok(Err(refusal)) => tracing::info!(%refusal, "could not raise the cluster version yet"),
+                Ok(Err(refusal)) => {
+                    tracing::info!(%refusal, "could not raise the cluster version yet")
+                }
                 Err(error) => tracing::debug!(%error, "the cluster version is not raised yet"),
             }
         }
@@ -139,15 +149,18 @@ impl Versions {
         self.rehearse().await;
     }
 
-    /// For upgrade tests: the simulated next build records that it ran, using a command that older builds do not know.
+    /// For upgrade tests: the simulated next build records that it ran, using a command that older
+    /// builds do not know.
     #[cfg(debug_assertions)]
     async fn rehearse(&self) {
-        let is_due = self
-            .engine
-            .read(|cluster| cluster.version() >= ClusterVersion::NEXT && cluster.rehearsed().is_none());
+        let is_due = self.engine.read(|cluster| {
+            cluster.version() >= ClusterVersion::NEXT && cluster.rehearsed().is_none()
+        });
         if is_due {
             let software = version::software().to_owned();
-            if let Err(error) = self.engine.propose(keys::CLUSTER, Action::Rehearse { software }).await {
+            if let Err(error) =
+                self.engine.propose(keys::CLUSTER, Action::Rehearse { software }).await
+            {
                 tracing::debug!(%error, "could not propose the test command of the next build; will retry");
             }
         }
@@ -205,8 +218,8 @@ pub async fn serve(mut incoming: Incoming) {
     }
 }
 
-/// Writes the version to the data folder; false on failure. The cluster state records the version too, but this file is read earlier and
-/// gives an unsupported build a clearer error.
+/// Writes the version to the data folder; false on failure. The cluster state records the version
+/// too, but this file is read earlier and gives an unsupported build a clearer error.
 fn note(folder: &Path, version: ClusterVersion) -> bool {
     let noted = replication::folder::note_version(folder, version);
     noted

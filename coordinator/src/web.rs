@@ -16,13 +16,14 @@ use std::time::Duration;
 const HTTP_WORKERS: usize = 2;
 /// Maximum number of connections per worker thread.
 const CONNECTIONS_MAX: usize = 25_000;
-/// The keep-alive timeout. It is longer than most clients' timeouts, because a request fails if the server closes a connection just as the
-/// client reuses it.
+/// The keep-alive timeout. It is longer than most clients' timeouts, because a request fails if the
+/// server closes a connection just as the client reuses it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout for a client that stops reading its response, which ties up a connection, a file and memory. Azure allows two minutes per MiB.
+/// Timeout for a client that stops reading its response, which ties up a connection, a file and
+/// memory. Azure allows two minutes per MiB.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for the TLS handshake. It is generous because clients that upload hundreds of files at once connect first and start the
-/// handshakes later.
+/// Timeout for the TLS handshake. It is generous because clients that upload hundreds of files at
+/// once connect first and start the handshakes later.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -83,16 +84,20 @@ pub fn serve(
     Ok(handle)
 }
 
-/// The connection limit of one worker thread. Both servers together use at most half of the process's limit on open files; further clients
-/// wait.
+/// The connection limit of one worker thread. Both servers together use at most half of the
+/// process's limit on open files; further clients wait.
 fn connections() -> usize {
     let share = open_files::limit() / 2 / 2 / HTTP_WORKERS as u64;
     usize::try_from(share).unwrap_or(CONNECTIONS_MAX).min(CONNECTIONS_MAX)
 }
 
-/// Closes connections whose client reads no data for `after`. Accepted connections inherit this option from the listener.
+/// Closes connections whose client reads no data for `after`. Accepted connections inherit this
+/// option from the listener.
 fn give_up_idle_readers(listener: &TcpListener, after: Duration) -> std::io::Result<()> {
-    Ok(sockopt::set_tcp_user_timeout(listener, u32::try_from(after.as_millis()).unwrap_or(u32::MAX))?)
+    Ok(sockopt::set_tcp_user_timeout(
+        listener,
+        u32::try_from(after.as_millis()).unwrap_or(u32::MAX),
+    )?)
 }
 
 #[cfg(test)]

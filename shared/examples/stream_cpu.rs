@@ -1,10 +1,11 @@
-//! Compares the CPU cost of a bulk transfer over a cluster stream with plain TCP, at the same write size and rate.
+//! Compares the CPU cost of a bulk transfer over a cluster stream with plain TCP, at the same write
+//! size and rate.
 //!
 //! ```sh
 //! cargo run --release -p lote-shared --example stream_cpu -- [MIB] [MIB_PER_SECOND]
 //! ```
-//! Sender and receiver are one process and talk by loopback; 64 KiB are written at a time, as when a file is passed on from host
-//! to host.
+//! Sender and receiver are one process and talk by loopback; 64 KiB are written at a time, as when
+//! a file is passed on from host to host.
 
 use lote_shared::network::{Config, Identity, Network, Protocol, Role};
 use std::collections::BTreeMap;
@@ -18,7 +19,8 @@ const MIB: usize = 1024 * 1024;
 
 #[tokio::main]
 async fn main() {
-    let mut arguments = std::env::args().skip(1).map(|word| word.parse::<usize>().expect("a number of MiB"));
+    let mut arguments =
+        std::env::args().skip(1).map(|word| word.parse::<usize>().expect("a number of MiB"));
     let bytes = arguments.next().unwrap_or(400) * MIB;
     let rate = arguments.next().unwrap_or(100) * MIB;
 
@@ -80,7 +82,8 @@ async fn pump(
 /// Returns the CPU time that this process has used, with a resolution of 10 ms.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
-    let fields: Vec<&str> = stat.rsplit_once(')').expect("the name ends").1.split_whitespace().collect();
+    let fields: Vec<&str> =
+        stat.rsplit_once(')').expect("the name ends").1.split_whitespace().collect();
     let ticks = |field: usize| fields[field].parse::<f64>().expect("a number");
     (ticks(11) + ticks(12)) / 100.0
 }

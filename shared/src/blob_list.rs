@@ -63,7 +63,10 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                 Some(character) => text.push(character),
                 None => {
                     let known = resolve_predefined_entity(&reference);
-                    text.push_str(known.ok_or_else(|| wrong(format!("`&{};` has no meaning", &*reference)))?);
+                    text.push_str(
+                        known
+                            .ok_or_else(|| wrong(format!("`&{};` has no meaning", &*reference)))?,
+                    );
                 }
             },
             Event::End(_) => {
@@ -72,16 +75,20 @@ pub fn read(xml: &str) -> Result<Page, Error> {
                     ["Blobs" | "Containers", _, "Name"] => entry.name = named(&text, is_encoded)?,
                     ["Blobs", "Blob", "Properties", "Content-Length"] => {
                         let length = text.trim().parse();
-                        entry.length = length.map_err(|_| wrong(format!("`{text}` is no length")))?;
+                        entry.length =
+                            length.map_err(|_| wrong(format!("`{text}` is no length")))?;
                     }
-                    ["Blobs", "Blob", "Properties", "Content-MD5"] => text.trim().clone_into(&mut entry.md5),
+                    ["Blobs", "Blob", "Properties", "Content-MD5"] => {
+                        text.trim().clone_into(&mut entry.md5)
+                    }
                     ["Blobs", "Blob"] | ["Containers", "Container"] => {
                         if entry.name.is_empty() {
                             return Err(wrong("something in it has no name"));
                         }
                         page.entries.push(std::mem::take(&mut entry));
                     }
-                    // Skip a common name prefix, which appears in listings that were requested with a delimiter.
+                    // Skip a common name prefix, which appears in listings that were requested with
+                    // a delimiter.
                     ["Blobs", _] => entry = Entry::default(),
                     ["NextMarker"] => {
                         page.next = Some(text.trim().to_owned()).filter(|next| !next.is_empty());
@@ -123,17 +130,24 @@ mod tests {
             <Blob><Name Encoded="true">x%EF%BF%BEy</Name><Properties><Content-Length>0</Content-Length><Content-MD5 /></Properties></Blob>
             </Blobs><NextMarker>2!8</NextMarker></EnumerationResults>"#;
         let page = read(xml).unwrap();
-        assert_eq!(page.entries, [blob("a/b & c\u{e4}.txt", 12, "QQ=="), blob("x\u{fffe}y", 0, "")]);
+        assert_eq!(
+            page.entries,
+            [blob("a/b & c\u{e4}.txt", 12, "QQ=="), blob("x\u{fffe}y", 0, "")]
+        );
         assert_eq!(page.next.as_deref(), Some("2!8"));
     }
 
     #[test]
     fn containers_are_read() {
-        let xml = "\u{feff}<EnumerationResults><Containers><Container><Name>one</Name><Properties><Etag>1</Etag></Properties>\
-                   </Container><Container><Name>two</Name></Container></Containers><NextMarker /></EnumerationResults>";
+        let xml = "\u{feff}<EnumerationResults><Containers><Container><Name>one</\
+                   Name><Properties><Etag>1</Etag></Properties></Container><Container><Name>two</\
+                   Name></Container></Containers><NextMarker /></EnumerationResults>";
         let expected = Page { entries: vec![blob("one", 0, ""), blob("two", 0, "")], next: None };
         assert_eq!(read(xml).unwrap(), expected);
-        assert_eq!(read("<EnumerationResults><Blobs/></EnumerationResults>").unwrap(), Page::default());
+        assert_eq!(
+            read("<EnumerationResults><Blobs/></EnumerationResults>").unwrap(),
+            Page::default()
+        );
     }
 
     #[test]

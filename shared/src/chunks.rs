@@ -1,8 +1,11 @@
-//! The content-addressed chunk store, which keeps the bytes of blobs, resource files and output files on disk.
+//! The content-addressed chunk store, which keeps the bytes of blobs, resource files and output
+//! files on disk.
 //!
-//! A file is split into **chunks** of 1 MiB. A chunk's id is the BLAKE3 subtree hash of its bytes *at their offset in the file*, so
-//! combining the ids of all chunks gives the file's plain BLAKE3 hash. A file of at most one chunk has exactly that hash as its id. Chunks
-//! are verified in **units** of 64 KiB, whose hashes combine to the chunk's id, so a short read need not read a whole chunk.
+//! A file is split into **chunks** of 1 MiB. A chunk's id is the BLAKE3 subtree hash of its bytes
+//! *at their offset in the file*, so combining the ids of all chunks gives the file's plain BLAKE3
+//! hash. A file of at most one chunk has exactly that hash as its id. Chunks are verified in
+//! **units** of 64 KiB, whose hashes combine to the chunk's id, so a short read need not read a
+//! whole chunk.
 //!
 //! ```text
 //!   Manifest { length, root, tree }          small; lives in replicated state
@@ -13,19 +16,22 @@
 //!   list node ──► list nodes … ──► data chunks        entries carry lengths, so a range is found by skipping
 //! ```
 //!
-//! * [`tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from `lote-types`.
+//! * [`tree`]: computes and combines hashes; [`manifest`]: the type `Manifest`. Both come from
+//!   `lote-types`.
 //! * [`seal`]: the trailer that makes a chunk file verifiable alone. Pure.
 //! * [`list`]: list nodes and the builder that cuts a long list into them. Pure.
 //! * [`store`]: [`ChunkStore`], the folder on disk, and the group commit of new chunks.
-//! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over a manifest;
+//! * [`write`]: cutting a stream of bytes into chunks; [`read`]: verified ranges and the walk over
+//!   a manifest;
 //!   [`compose`]: one manifest from many; [`check`]: verifies a peer's manifest.
-//! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`, over [`arriving`], the
-//!   chunks in transit.
+//! * [`fetch`]: the calling side of `protocol::data`; [`swarm`]: both sides of `protocol::swarm`,
+//!   over [`arriving`], the chunks in transit.
 //! * [`borrowed`]: chunks that a cache reads from a task's file until it has copied them.
 //!
-//! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's `finish` returns only after the folders
-//! are synced too. Opening the store removes the files that a crash left in `tmp/`. A damaged chunk is never served: reading it fails and
-//! moves it to `damaged/`.
+//! **Crash safety.** A chunk is renamed into place only after its bytes are synced, and a writer's
+//! `finish` returns only after the folders are synced too. Opening the store removes the files that
+//! a crash left in `tmp/`. A damaged chunk is never served: reading it fails and moves it to
+//! `damaged/`.
 
 pub mod arriving;
 pub mod borrowed;

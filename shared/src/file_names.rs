@@ -1,7 +1,7 @@
 //! Converts between file names and the text that names them in requests.
 //!
-//! Linux takes almost any bytes for a name; blobs, lists and URLs take UTF-8 alone. So invalid bytes are percent-encoded: `größe` in
-//! Latin-1 becomes `gr%F6%DFe`.
+//! Linux takes almost any bytes for a name; blobs, lists and URLs take UTF-8 alone. So invalid
+//! bytes are percent-encoded: `größe` in Latin-1 becomes `gr%F6%DFe`.
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
@@ -36,8 +36,9 @@ pub fn of_text(text: &str) -> Option<OsString> {
     (bytes.len() < text.len()).then(|| OsString::from_vec(bytes))
 }
 
-/// Turns a requested path or a blob's name into a safe relative path. Drops empty components and `.`, and leaves `\` alone. `None` if the
-/// path could leave its directory: if it is absolute or contains `..`.
+/// Turns a requested path or a blob's name into a safe relative path. Drops empty components and
+/// `.`, and leaves `\` alone. `None` if the path could leave its directory: if it is absolute or
+/// contains `..`.
 pub fn inside(path: &str) -> Option<PathBuf> {
     if path.contains('\0') {
         return None;

@@ -1,8 +1,9 @@
 //! The pattern language of output files (`files-and-storage.md` §5).
 //!
-//! `*` matches any characters within a name, `?` one character, `[a-c]` and `[!a-c]` a set, and `**` any number of directories. Brackets
-//! escape special characters. A wildcard never matches a leading dot. A pattern is split into a *base*, its longest leading part without
-//! wildcards, and the rest; names of matches are relative to the base.
+//! `*` matches any characters within a name, `?` one character, `[a-c]` and `[!a-c]` a set, and
+//! `**` any number of directories. Brackets escape special characters. A wildcard never matches a
+//! leading dot. A pattern is split into a *base*, its longest leading part without wildcards, and
+//! the rest; names of matches are relative to the base.
 
 use crate::file_names::as_text;
 use rustix::io::Errno;
@@ -16,7 +17,8 @@ use std::path::{Component, Path, PathBuf};
 const MATCHES_MAX: usize = 100_000;
 /// The maximum number of search errors to report.
 const OBSTACLES_MAX: usize = 20;
-/// The search stops after this many steps, because symlinks can make a small tree arbitrarily large.
+/// The search stops after this many steps, because symlinks can make a small tree arbitrarily
+/// large.
 const STEPS_MAX: usize = 500_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +54,8 @@ pub struct Pattern {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Match {
     pub path: PathBuf,
-    /// The file's path relative to the pattern's base, `/`-separated; the file name if the pattern has no wildcard.
+    /// The file's path relative to the pattern's base, `/`-separated; the file name if the pattern
+    /// has no wildcard.
     pub name: String,
 }
 
@@ -94,7 +97,8 @@ impl Pattern {
         !self.rest.is_empty()
     }
 
-    /// The regular files that match now. A dangling symlink matches if `is_lost` says that its target may exist for the link's creator.
+    /// The regular files that match now. A dangling symlink matches if `is_lost` says that its
+    /// target may exist for the link's creator.
     pub fn find(&self, is_lost: &dyn Fn(&Path) -> bool) -> SearchResult {
         let first = Step { path: self.base.clone(), name: String::new(), part: 0 };
         let mut search = Search {
@@ -105,15 +109,18 @@ impl Pattern {
             seen: BTreeSet::new(),
         };
         if self.rest.is_empty() {
-            let name = self.base.file_name().map(|name| as_text(name).into_owned()).unwrap_or_default();
+            let name =
+                self.base.file_name().map(|name| as_text(name).into_owned()).unwrap_or_default();
             search.take_file(self.base.clone(), name);
             return search.found;
         }
         search.waiting.push(first);
         while let Some(step) = search.waiting.pop() {
             if search.found.matches.len() >= MATCHES_MAX || search.seen.len() >= STEPS_MAX {
-                let why =
-                    format!("more than {MATCHES_MAX} files, or {STEPS_MAX} directories, are to be looked at");
+                let why = format!(
+                    "more than {MATCHES_MAX} files, or {STEPS_MAX} directories, are to be looked \
+                     at"
+                );
                 search.found.obstacles.push(Obstacle { path: self.base.clone(), why });
                 break;
             }
@@ -165,7 +172,8 @@ impl Search<'_> {
             let name = step.name.clone();
             self.waiting.push(Step { path, name, part: step.part + 1 });
         }
-        // Then let `**` match one more directory. Do not follow symlinks here, because they may form a cycle.
+        // Then let `**` match one more directory. Do not follow symlinks here, because they may
+        // form a cycle.
         for name in visible {
             let path = step.path.join(&name);
             if self.look(&path, fs::symlink_metadata(&path)).is_some_and(|found| found.is_dir()) {
@@ -186,14 +194,17 @@ impl Search<'_> {
     }
 
     fn take_file(&mut self, path: PathBuf, name: String) {
-        if self.look(&path, fs::metadata(&path)).is_some_and(|found| found.is_file()) || (self.is_lost)(&path)
+        if self.look(&path, fs::metadata(&path)).is_some_and(|found| found.is_file())
+            || (self.is_lost)(&path)
         {
             self.found.matches.push(Match { path, name });
         }
     }
 
     fn names(&mut self, directory: &Path) -> Vec<OsString> {
-        let read = || fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>();
+        let read = || {
+            fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()
+        };
         self.look(directory, read()).unwrap_or_default()
     }
 
@@ -203,10 +214,15 @@ impl Search<'_> {
             Ok(found) => return Some(found),
             Err(error) => error,
         };
-        let is_nothing =
-            matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP));
+        let is_nothing = matches!(
+            Errno::from_io_error(&error),
+            Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
+        );
         let known = &self.found.obstacles;
-        if !is_nothing && known.len() < OBSTACLES_MAX && known.iter().all(|known| known.path != path) {
+        if !is_nothing
+            && known.len() < OBSTACLES_MAX
+            && known.iter().all(|known| known.path != path)
+        {
             self.found.obstacles.push(Obstacle { path: path.to_owned(), why: error.to_string() });
         }
         None
@@ -214,7 +230,11 @@ impl Search<'_> {
 }
 
 fn below(prefix: &str, name: &OsStr) -> String {
-    if prefix.is_empty() { as_text(name).into_owned() } else { format!("{prefix}/{}", as_text(name)) }
+    if prefix.is_empty() {
+        as_text(name).into_owned()
+    } else {
+        format!("{prefix}/{}", as_text(name))
+    }
 }
 
 fn parse_part(text: &str) -> Part {
@@ -248,8 +268,9 @@ fn parse_part(text: &str) -> Part {
     plain.map_or(Part::Wild(tokens), Part::Name)
 }
 
-/// Parses the text after `[`, and returns the set and the text after its `]`. A `]` in first place stands for itself. A set of one
-/// character is that character: this is how special characters are escaped.
+/// Parses the text after `[`, and returns the set and the text after its `]`. A `]` in first place
+/// stands for itself. A set of one character is that character: this is how special characters are
+/// escaped.
 fn parse_set(text: &str) -> Option<(Token, &str)> {
     let (negated, body) = match text.strip_prefix('!') {
         Some(body) => (true, body),
@@ -315,7 +336,8 @@ fn matches(tokens: &[Token], name: &str) -> bool {
     }
 }
 
-/// Whether a path, relative to the pattern's folder, matches by the same rules as in [`Pattern::find`].
+/// Whether a path, relative to the pattern's folder, matches by the same rules as in
+/// [`Pattern::find`].
 pub fn fits(pattern: &str, path: &str) -> bool {
     let parts = pattern.split('/').filter(|part| !part.is_empty() && *part != ".");
     let parts: Vec<Part> = parts.map(parse_part).collect();
@@ -413,7 +435,10 @@ mod tests {
         check("log-??.txt", &["log-12.txt"]);
         check("log-[0-9x].txt", &["log-3.txt", "log-x.txt"]);
         check(".*", &[".dot.txt", ".profile"]);
-        check("*", &["a-b", "a.txt", "log-12.txt", "log-3.txt", "log-x.txt", "out.txt", "star*.txt"]);
+        check(
+            "*",
+            &["a-b", "a.txt", "log-12.txt", "log-3.txt", "log-x.txt", "out.txt", "star*.txt"],
+        );
         check("star[*].txt", &["star*.txt"]);
         check("res/**/*.csv", &["a/b.csv", "c.csv"]);
         check("*/c.csv", &["res/c.csv"]);
@@ -426,7 +451,15 @@ mod tests {
 
     #[test]
     fn paths_fit_as_files_are_found() {
-        let paths = ["a.txt", "d/a.txt", "d/e/a.txt", "d/.hidden/a.txt", ".dot.txt", "d/b.csv", "d/e/b.csv"];
+        let paths = [
+            "a.txt",
+            "d/a.txt",
+            "d/e/a.txt",
+            "d/.hidden/a.txt",
+            ".dot.txt",
+            "d/b.csv",
+            "d/e/b.csv",
+        ];
         let task = tree(&paths);
         for text in [
             "a.txt",
@@ -444,8 +477,11 @@ mod tests {
         ] {
             let found = Pattern::parse(text, task.path()).find(&|_| false).matches;
             let found: BTreeSet<_> = found.into_iter().map(|found| found.path).collect();
-            let fitting =
-                paths.iter().filter(|path| fits(text, path)).map(|path| task.path().join(path)).collect();
+            let fitting = paths
+                .iter()
+                .filter(|path| fits(text, path))
+                .map(|path| task.path().join(path))
+                .collect();
             assert_eq!(found, fitting, "{text}");
         }
     }

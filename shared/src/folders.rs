@@ -1,8 +1,11 @@
-//! Trees: a folder, or a task's changes to a folder, as a single blob (`docs/development/decisions/0035-the-folder-comes-along.md`).
+//! Trees: a folder, or a task's changes to a folder, as a single blob
+//! (`docs/development/decisions/0035-the-folder-comes-along.md`).
 //!
 //! * [`index`] lists a tree's entries, and [`archive`] reads and writes the blob.
-//! * [`rule`] judges one path, [`plan`] a whole result, and [`deliver`] orders the changes. They ask the [`ledger`] what Lote wrote before.
-//! * [`write_back`] is the user's folder as their destination, and [`memory`] the folder with which a later task starts.
+//! * [`rule`] judges one path, [`plan`] a whole result, and [`deliver`] orders the changes. They
+//!   ask the [`ledger`] what Lote wrote before.
+//! * [`write_back`] is the user's folder as their destination, and [`memory`] the folder with which
+//!   a later task starts.
 
 pub mod archive;
 pub mod deliver;
@@ -21,7 +24,8 @@ use std::path::Path;
 pub const CONFLICTS: &str = "lote-conflicts";
 /// Names that are not part of a snapshot.
 pub const PRIVATE: [&str; 6] = [".aws", ".git", ".gnupg", ".lote", ".netrc", ".ssh"];
-/// The folder in [`index::Index::home`] below which the changes in folders of `--with` lie, by their absolute paths.
+/// The folder in [`index::Index::home`] below which the changes in folders of `--with` lie, by
+/// their absolute paths.
 pub const WITH_FOLDERS: &[u8] = b".with";
 
 /// Whether a name is [`CONFLICTS`], or its variant with a user id.

@@ -27,22 +27,27 @@ impl Drop for Shell {
 }
 
 /// Runs a hook's command. The error says how the command failed, and includes its last output line.
-pub async fn run(command: &str, variables: &[(&str, String)], limit: Duration) -> Result<(), String> {
+pub async fn run(
+    command: &str,
+    variables: &[(&str, String)],
+    limit: Duration,
+) -> Result<(), String> {
     let mut tail = Vec::new();
     let tries = async {
         let status = run_once(command, variables, &mut tail).await?;
         if status.signal() != Some(libc::SIGTERM) {
             return Ok(status);
         }
-        // A service that stops sends SIGTERM to all its processes, which is no fault of the machine.
+        // A service that stops sends SIGTERM to all its processes, which is no fault of the
+        // machine.
         tokio::time::sleep(AFTER_SIGTERM).await;
         run_once(command, variables, &mut tail).await
     };
     let how = match tokio::time::timeout(limit, tries).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
-        Ok(Ok(status)) => {
-            status.code().map_or_else(|| "was killed".to_owned(), |code| format!("exited with {code}"))
-        }
+        Ok(Ok(status)) => status
+            .code()
+            .map_or_else(|| "was killed".to_owned(), |code| format!("exited with {code}")),
         Ok(Err(error)) => format!("could not run: {error}"),
         Err(_) => format!("took longer than {} s", limit.as_secs()),
     };
@@ -54,11 +59,16 @@ pub async fn run(command: &str, variables: &[(&str, String)], limit: Duration) -
     }
 }
 
-async fn run_once(command: &str, variables: &[(&str, String)], tail: &mut Vec<u8>) -> io::Result<ExitStatus> {
+async fn run_once(
+    command: &str,
+    variables: &[(&str, String)],
+    tail: &mut Vec<u8>,
+) -> io::Result<ExitStatus> {
     let mut shell = Command::new("/bin/sh");
     shell.arg("-c").arg(format!("exec 2>&1\n{command}")).current_dir("/").process_group(0);
     shell.envs(variables.iter().cloned());
-    let mut shell = Shell(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
+    let mut shell =
+        Shell(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
 
     let mut reading = std::pin::pin!(read_tail(shell.0.stdout.take(), tail));
     tokio::select! {
@@ -101,6 +111,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_that_hangs_has_failed() {
-        assert_eq!(run("tail -f /dev/null", &[], Duration::ZERO).await.unwrap_err(), "took longer than 0 s");
+        assert_eq!(
+            run("tail -f /dev/null", &[], Duration::ZERO).await.unwrap_err(),
+            "took longer than 0 s"
+        );
     }
 }

@@ -22,7 +22,8 @@ impl std::fmt::Display for Large {
     }
 }
 
-/// Returns the largest files below a folder, largest first. Stays on the folder's file system, and follows no links.
+/// Returns the largest files below a folder, largest first. Stays on the folder's file system, and
+/// follows no links.
 pub fn below(folder: &Path, count: usize) -> Vec<Large> {
     below_but(folder, count, &|_| false)
 }
@@ -39,11 +40,19 @@ pub fn below_but(folder: &Path, count: usize, is_left_out: &dyn Fn(&Path) -> boo
     found.into_iter().rev().collect()
 }
 
-/// The largest files and the largest groups of files, the largest first. `group` returns the folder under which a file is grouped.
-pub fn with_folders(folder: &Path, count: usize, group: impl Fn(&Path) -> &Path) -> (Vec<Large>, Vec<Large>) {
+/// The largest files and the largest groups of files, the largest first. `group` returns the folder
+/// under which a file is grouped.
+pub fn with_folders(
+    folder: &Path,
+    count: usize,
+    group: impl Fn(&Path) -> &Path,
+) -> (Vec<Large>, Vec<Large>) {
     let mut sums: BTreeMap<PathBuf, u64> = BTreeMap::new();
-    walk(folder, &|_| false, |file| *sums.entry(group(&file.path).to_owned()).or_default() += file.bytes);
-    let folders: BTreeSet<Large> = sums.into_iter().map(|(path, bytes)| Large { bytes, path }).collect();
+    walk(folder, &|_| false, |file| {
+        *sums.entry(group(&file.path).to_owned()).or_default() += file.bytes
+    });
+    let folders: BTreeSet<Large> =
+        sums.into_iter().map(|(path, bytes)| Large { bytes, path }).collect();
     (below(folder, count), folders.into_iter().rev().take(count).collect())
 }
 
@@ -54,7 +63,8 @@ fn walk(folder: &Path, is_left_out: &dyn Fn(&Path) -> bool, mut each: impl FnMut
     while let Some(folder) = folders.pop().filter(|_| seen < ENTRIES_MAX) {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             seen += 1;
-            let Some(metadata) = entry.metadata().ok().filter(|metadata| metadata.dev() == disk) else {
+            let Some(metadata) = entry.metadata().ok().filter(|metadata| metadata.dev() == disk)
+            else {
                 continue;
             };
             if metadata.is_dir() {

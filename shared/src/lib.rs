@@ -1,6 +1,8 @@
-//! Code that coordinators, workers and commands share: domain types, wire messages, the network and the chunk store.
+//! Code that coordinators, workers and commands share: domain types, wire messages, the network and
+//! the chunk store.
 //!
-//! * [`model`], [`protocol`], [`software`], [`spec`], [`typed`], [`versions`] and [`words`]: re-exported from `lote-types`.
+//! * [`model`], [`protocol`], [`software`], [`spec`], [`typed`], [`versions`] and [`words`]:
+//!   re-exported from `lote-types`.
 //! * [`network`]: libp2p identity, admission, sessions and streams. Independent of batch computing.
 //! * [`chunks`]: the content-addressed chunk store, manifests, and the fetcher.
 //! * [`folders`]: snapshots of folders, and the results that come back to them.

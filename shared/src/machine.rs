@@ -1,6 +1,8 @@
-//! Identifies this machine, to detect an identity that was moved or copied from the admitted machine.
+//! Identifies this machine, to detect an identity that was moved or copied from the admitted
+//! machine.
 //!
-//! The id of the operating system is meant to stay private, so only a keyed hash of it leaves the machine.
+//! The id of the operating system is meant to stay private, so only a keyed hash of it leaves the
+//! machine.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -9,7 +11,8 @@ const ID_FILE: &str = "/etc/machine-id";
 const ID_BYTES_MAX: u64 = 256;
 const CONTEXT: &str = "lote 2025 which machine a member was admitted on";
 
-/// Returns the hashed machine id as 32 hexadecimal digits; empty (unknown) if the system has no id, as in many containers.
+/// Returns the hashed machine id as 32 hexadecimal digits; empty (unknown) if the system has no id,
+/// as in many containers.
 pub fn hash() -> String {
     let mut id = String::new();
     let read = File::open(ID_FILE).and_then(|file| file.take(ID_BYTES_MAX).read_to_string(&mut id));
@@ -19,13 +22,18 @@ pub fn hash() -> String {
 fn hash_of(id: &str) -> String {
     match id.trim() {
         "" | "uninitialized" => String::new(),
-        id => blake3::Hash::from(blake3::derive_key(CONTEXT, id.as_bytes())).to_hex()[..32].to_owned(),
+        id => {
+            blake3::Hash::from(blake3::derive_key(CONTEXT, id.as_bytes())).to_hex()[..32].to_owned()
+        }
     }
 }
 
 /// Adds the machine's name to its [`hash`], since machines from one disk image have the same id.
 pub fn with_name(hash: &str) -> String {
-    hash_of(&format!("{hash} {}", std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()))
+    hash_of(&format!(
+        "{hash} {}",
+        std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()
+    ))
 }
 
 /// The default name of this machine, derived from its hostname.
@@ -36,7 +44,8 @@ pub fn name() -> String {
     if name.is_empty() { "lote".to_owned() } else { name }
 }
 
-/// Identifies the running kernel, which all containers of a machine share. Shows whether workers without a machine id share a machine.
+/// Identifies the running kernel, which all containers of a machine share. Shows whether workers
+/// without a machine id share a machine.
 pub fn kernel() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }

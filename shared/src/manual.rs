@@ -1,6 +1,8 @@
-//! The manual that is embedded in the program. Its files keep their repository paths, so that links between them work.
+//! The manual that is embedded in the program. Its files keep their repository paths, so that links
+//! between them work.
 //!
-//! The `lote` binary provides the files at startup. Embedding them here would recompile this crate whenever a page changes.
+//! The `lote` binary provides the files at startup. Embedding them here would recompile this crate
+//! whenever a page changes.
 
 mod search;
 
@@ -56,11 +58,13 @@ impl Manual {
     pub fn below<'a>(&'a self, folder: &'a str) -> impl Iterator<Item = &'a str> {
         let paths = self.files.keys().map(String::as_str);
         paths.filter(move |path| {
-            path.strip_prefix(folder.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
+            path.strip_prefix(folder.trim_end_matches('/'))
+                .is_some_and(|rest| rest.starts_with('/'))
         })
     }
 
-    /// Whether the troubleshooting page explains `error`. The first column of its tables quotes the error messages.
+    /// Whether the troubleshooting page explains `error`. The first column of its tables quotes the
+    /// error messages.
     pub fn explains(&self, error: &str) -> bool {
         let page = self.page(TROUBLESHOOTING).unwrap_or_default();
         let cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());

@@ -1,4 +1,5 @@
-//! Streams between members of the cluster, over libp2p (TCP, Noise, Yamux). Knows nothing about batch.
+//! Streams between members of the cluster, over libp2p (TCP, Noise, Yamux). Knows nothing about
+//! batch.
 //!
 //! ```text
 //!   Network (handle, clones)            Driver (one task, owns the swarm)
@@ -8,13 +9,16 @@
 //!     accept ◄── bounded queue per protocol ◄── role, limits, answer byte ◄── Handler ◄── inbound stream
 //! ```
 //!
-//! * A peer that is not on the allow-list gets a handshake and nothing more; every protocol has roles that may open and
-//!   serve it ([`Protocol`]).
-//! * The opener learns from the first byte whether its stream was accepted; busy peers are tried again with jitter.
-//! * A broken connection is re-established by the next [`Network::open`]; nothing here redials by itself.
+//! * A peer that is not on the allow-list gets a handshake and nothing more; every protocol has
+//!   roles that may open and serve it ([`Protocol`]).
+//! * The opener learns from the first byte whether its stream was accepted; busy peers are tried
+//!   again with jitter.
+//! * A broken connection is re-established by the next [`Network::open`]; nothing here redials by
+//!   itself.
 //! * Everything is bounded: queues, streams per peer and protocol, handshakes, connections, frames.
 //!
-//! The identity file is all that survives a crash. The caller sets the allow-list and the addresses again at each start.
+//! The identity file is all that survives a crash. The caller sets the allow-list and the addresses
+//! again at each start.
 
 mod addresses;
 mod admission;

@@ -1,7 +1,7 @@
 //! The process's limit on open files and connections (`RLIMIT_NOFILE`).
 //!
-//! The soft limit is usually 1 024, and the hard limit much higher. A server raises its soft limit. Tasks get the worker's original limit,
-//! because old programs loop over every possible descriptor.
+//! The soft limit is usually 1 024, and the hard limit much higher. A server raises its soft limit.
+//! Tasks get the worker's original limit, because old programs loop over every possible descriptor.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::OnceLock;

@@ -1,4 +1,5 @@
-//! Checks and unpacks the zip of an application package. Commands refuse an upload by the rules that nodes apply.
+//! Checks and unpacks the zip of an application package. Commands refuse an upload by the rules
+//! that nodes apply.
 
 use crate::file_names::inside;
 use std::borrow::Cow;
@@ -28,7 +29,8 @@ pub enum Error {
     #[error("entry `{0}` would not be inside the package's directory")]
     Outside(String),
     #[error(
-        "`{0}` is a link to `{1}`, which nodes need not have; links may lead to what is in the package, and to programs in /usr/bin"
+        "`{0}` is a link to `{1}`, which nodes need not have; links may lead to what is in the \
+         package, and to programs in /usr/bin"
     )]
     Link(String, String),
     #[error("entry `{0}` needs a password; nodes know none")]
@@ -41,7 +43,8 @@ pub enum Error {
     TooMany,
 }
 
-/// Whether nodes will be able to unpack this zip. File contents are not read, so corruption goes unnoticed.
+/// Whether nodes will be able to unpack this zip. File contents are not read, so corruption goes
+/// unnoticed.
 pub fn check(zip: &Path) -> Result<(), Error> {
     read(zip, None)
 }
@@ -149,7 +152,8 @@ fn write_file<R: Read>(
     }
     // Ignore the mode of an entry from Windows, which is never executable.
     let is_known = entry.get_metadata().system != System::Dos;
-    let mode = entry.unix_mode().filter(|_| is_known).map(|mode| mode & 0o777).filter(|mode| *mode != 0);
+    let mode =
+        entry.unix_mode().filter(|_| is_known).map(|mode| mode & 0o777).filter(|mode| *mode != 0);
     let mode = mode.unwrap_or(FILE_MODE);
     // Give every user of the node the owner's read and execute permissions.
     let mode = mode | (mode & 0o500) >> 3 | (mode & 0o500) >> 6;
@@ -159,9 +163,11 @@ fn write_file<R: Read>(
     check_room(&file, said)?;
     let written = io::copy(&mut entry.take(said.saturating_add(1)), &mut file)?;
     if written != said {
-        return Err(
-            io::Error::new(io::ErrorKind::InvalidData, "an entry has another length than it says").into()
-        );
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "an entry has another length than it says",
+        )
+        .into());
     }
     file.flush()?;
     Ok(file.set_permissions(fs::Permissions::from_mode(mode))?)
@@ -173,8 +179,8 @@ fn link_target<R: Read>(entry: &mut ZipFile<'_, R>) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Whether a symlink at `place` with target `to` stays inside the package. `..` may only come first, because a preceding name could be
-/// another symlink.
+/// Whether a symlink at `place` with target `to` stays inside the package. `..` may only come
+/// first, because a preceding name could be another symlink.
 fn stays_inside(place: &Path, to: &str) -> bool {
     let mut depth = place.components().count().saturating_sub(1);
     let mut descends = false;
@@ -189,7 +195,8 @@ fn stays_inside(place: &Path, to: &str) -> bool {
     !to.is_empty()
 }
 
-/// Whether a symlink points to a system program, such as a Python environment's interpreter. These programs are world-readable.
+/// Whether a symlink points to a system program, such as a Python environment's interpreter. These
+/// programs are world-readable.
 fn is_program(to: &str) -> bool {
     let name = PROGRAMS.iter().find_map(|folder| to.strip_prefix(folder));
     name.is_some_and(|name| !name.contains('/') && !["", ".", ".."].contains(&name))

@@ -1,14 +1,15 @@
-//! A pass is a credential with which a person uses a cluster under their own name, without an account key. A pass holds a token and the
-//! addresses that accept the token.
+//! A pass is a credential with which a person uses a cluster under their own name, without an
+//! account key. A pass holds a token and the addresses that accept the token.
 //!
-//! A program requests a pass from a local worker, over a socket on which the kernel identifies the caller. The worker forwards the request
-//! to a coordinator (`protocol::people`), which accepts it only from workers that an operator trusts.
+//! A program requests a pass from a local worker, over a socket on which the kernel identifies the
+//! caller. The worker forwards the request to a coordinator (`protocol::people`), which accepts it
+//! only from workers that an operator trusts.
 
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The name of the worker's socket at which local users request a credential ([`Pass`]). It is in the same folder as the socket of
-/// [`crate::voucher`].
+/// The name of the worker's socket at which local users request a credential ([`Pass`]). It is in
+/// the same folder as the socket of [`crate::voucher`].
 pub fn socket_of_people(peer: &str) -> String {
     format!("{peer}{SOCKET_END}")
 }
@@ -23,10 +24,12 @@ pub const ANSWER_MAX: usize = 64 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wish {
-    /// Requests a credential ([`Pass`]) for programs on this machine, valid for some hours. `account` selects an account other than the
-    /// cluster's first; that account must list the user.
+    /// Requests a credential ([`Pass`]) for programs on this machine, valid for some hours.
+    /// `account` selects an account other than the cluster's first; that account must list the
+    /// user.
     Pass { account: Option<String> },
-    /// Requests a credential ([`Pass`]) that is valid for `seconds`, and also works on other machines.
+    /// Requests a credential ([`Pass`]) that is valid for `seconds`, and also works on other
+    /// machines.
     Login { account: Option<String>, seconds: u64 },
     /// Revokes all of the user's logins.
     Logout,

@@ -1,4 +1,5 @@
-//! Writes a new file with holes in place of long runs of zeros, so that a sparse file stays small on every disk.
+//! Writes a new file with holes in place of long runs of zeros, so that a sparse file stays small
+//! on every disk.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -18,7 +19,11 @@ fn is_hole(block: &[u8]) -> bool {
 impl Write for SparseWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let run = |of_holes| {
-            bytes.chunks(BLOCK).take_while(|block| is_hole(block) == of_holes).map(<[u8]>::len).sum()
+            bytes
+                .chunks(BLOCK)
+                .take_while(|block| is_hole(block) == of_holes)
+                .map(<[u8]>::len)
+                .sum()
         };
         let hole: usize = run(true);
         if hole == 0 {

@@ -1,6 +1,7 @@
 //! A CA bundle with this machine's trusted CAs and the cluster's CA.
 //!
-//! A program usually trusts only its configured bundle, so with the cluster's CA alone it would reject every other site.
+//! A program usually trusts only its configured bundle, so with the cluster's CA alone it would
+//! reject every other site.
 
 use std::fs;
 use std::io;
@@ -10,7 +11,8 @@ use std::path::Path;
 /// The maximum plausible size of a CA bundle.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Writes the CA bundle as a world-readable file. `authority` is the cluster's CA certificate in PEM format.
+/// Writes the CA bundle as a world-readable file. `authority` is the cluster's CA certificate in
+/// PEM format.
 pub fn write(path: &Path, authority: &str) -> io::Result<()> {
     let known = openssl_probe::probe().cert_file.filter(|known| known != path);
     let is_list = |known: &Path| fs::metadata(known).is_ok_and(|facts| facts.len() <= BYTES_MAX);
@@ -18,7 +20,8 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
         Some(known) => String::from_utf8_lossy(&fs::read(known)?).into_owned(),
         None => String::new(),
     };
-    // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that already has it.
+    // Add the cluster's CA only if it is missing: the user's variables may point to a bundle that
+    // already has it.
     if !text.contains(authority.trim()) {
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
@@ -31,8 +34,8 @@ pub fn write(path: &Path, authority: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// The variables by which programs find the bundle: Python's requests, Node.js, and programs that follow OpenSSL's convention (Go, .NET,
-/// Python's ssl, curl).
+/// The variables by which programs find the bundle: Python's requests, Node.js, and programs that
+/// follow OpenSSL's convention (Go, .NET, Python's ssl, curl).
 pub fn variables(path: &Path) -> [(&'static str, String); 3] {
     ["REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]
         .map(|name| (name, path.display().to_string()))
@@ -50,7 +53,8 @@ mod tests {
         write(&path, ours).unwrap();
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.ends_with(ours));
-        let known = openssl_probe::probe().cert_file.map(|known| fs::read_to_string(known).unwrap());
+        let known =
+            openssl_probe::probe().cert_file.map(|known| fs::read_to_string(known).unwrap());
         assert!(text.starts_with(&known.unwrap_or_default()));
         write(&path, ours).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), text);

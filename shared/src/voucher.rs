@@ -1,7 +1,9 @@
-//! A voucher is a worker's signed statement of which user made a request, so that the request's tasks run as that user.
+//! A voucher is a worker's signed statement of which user made a request, so that the request's
+//! tasks run as that user.
 //!
-//! The submitter asks a local worker, over a socket on which the kernel identifies the caller. The worker signs that identity together with
-//! the request's hash. The coordinator accepts vouchers only from workers that are members of the cluster.
+//! The submitter asks a local worker, over a socket on which the kernel identifies the caller. The
+//! worker signs that identity together with the request's hash. The coordinator accepts vouchers
+//! only from workers that are members of the cluster.
 
 use crate::network::identity::{SigningError, verify};
 use crate::network::{Identity, PeerId};
@@ -11,7 +13,8 @@ use serde::{Deserialize, Serialize};
 /// The folder of the workers' sockets. Each socket is named after its worker's peer id.
 pub const SOCKETS: &str = "/run/lote";
 
-/// The name of the socket that only root may use. It exists only for workers that root started with `lote up`.
+/// The name of the socket that only root may use. It exists only for workers that root started with
+/// `lote up`.
 pub fn socket_of_root(peer: &str) -> String {
     format!("{peer}.root")
 }
@@ -63,8 +66,9 @@ impl Voucher {
         Ok(Voucher { peer, public_key, person, until, signature })
     }
 
-    /// Verifies the voucher; the caller must check that the worker is a member. `is_alone` means that no other machine can join the
-    /// cluster, so this machine's root user is root on all workers.
+    /// Verifies the voucher; the caller must check that the worker is a member. `is_alone` means
+    /// that no other machine can join the cluster, so this machine's root user is root on all
+    /// workers.
     pub fn check(&self, now: Timestamp, request: &[u8], is_alone: bool) -> Result<(), Refused> {
         let text = statement(&self.person, self.until, blake3::hash(request).as_bytes());
         let is_signed = self
@@ -73,7 +77,9 @@ impl Voucher {
             .is_ok_and(|peer| verify(&peer, &self.public_key, text.as_bytes(), &self.signature));
         match () {
             () if !is_signed => Err(Refused::Signature),
-            () if now > self.until || self.until > now.plus_ms(VALID_MS + AHEAD_MS) => Err(Refused::Time),
+            () if now > self.until || self.until > now.plus_ms(VALID_MS + AHEAD_MS) => {
+                Err(Refused::Time)
+            }
             () if self.person.is_root() && is_alone => Ok(()),
             () if self.person.user < Person::FIRST_USER => Err(Refused::NoPerson(self.person.user)),
             () => Ok(()),
@@ -89,7 +95,8 @@ mod tests {
     fn a_word_is_good_for_one_request_and_person_and_a_few_minutes() {
         let identity = Identity::ephemeral();
         let now = Timestamp(1_700_000_000_000);
-        let person = Person { user: 1_001, group: 100, groups: vec![100, 27], name: "ann".to_owned() };
+        let person =
+            Person { user: 1_001, group: 100, groups: vec![100, 27], name: "ann".to_owned() };
         let request = *blake3::hash(b"run it").as_bytes();
         let voucher = Voucher::sign(&identity, person.clone(), now, &request).unwrap();
         assert_eq!(voucher.check(now, b"run it", false), Ok(()));
@@ -105,7 +112,10 @@ mod tests {
             Err(Refused::Signature)
         );
         assert_eq!(voucher.check(now.plus_ms(VALID_MS + 1), b"run it", false), Err(Refused::Time));
-        assert_eq!(voucher.check(Timestamp(now.0 - 2 * AHEAD_MS), b"run it", false), Err(Refused::Time));
+        assert_eq!(
+            voucher.check(Timestamp(now.0 - 2 * AHEAD_MS), b"run it", false),
+            Err(Refused::Time)
+        );
         let root = Person { user: 0, ..person };
         let voucher = Voucher::sign(&identity, root, now, &request).unwrap();
         assert_eq!(voucher.check(now, b"run it", false), Err(Refused::NoPerson(0)));

@@ -1,6 +1,7 @@
-//! The baseline for `cargo xtask bench sim`: the simulator's workload on a plain event loop without Lote. Ten thousand
-//! nodes run a million tasks; a task is two integers, a message is an event, and nothing is written, checked or lost.
-//! The simulator's timings are reported as multiples of this baseline, so they can be compared between machines.
+//! The baseline for `cargo xtask bench sim`: the simulator's workload on a plain event loop without
+//! Lote. Ten thousand nodes run a million tasks; a task is two integers, a message is an event, and
+//! nothing is written, checked or lost. The simulator's timings are reported as multiples of this
+//! baseline, so they can be compared between machines.
 //!
 //! One file without dependencies, compiled by `rustc` itself.
 

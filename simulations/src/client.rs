@@ -1,8 +1,9 @@
-//! Two API clients that follow the retry rules of the SDKs. After a temporary refusal or a timeout a client repeats the request at another
-//! coordinator, after a pause that doubles. So an add may be applied twice.
+//! Two API clients that follow the retry rules of the SDKs. After a temporary refusal or a timeout
+//! a client repeats the request at another coordinator, after a pause that doubles. So an add may
+//! be applied twice.
 //!
-//! One client creates the pool, the job and the tasks. The other counts tasks in a loop. The answers that both receive are the history that
-//! the oracle checks.
+//! One client creates the pool, the job and the tasks. The other counts tasks in a loop. The
+//! answers that both receive are the history that the oracle checks.
 
 use crate::coordinator::{Coordinator, Question};
 use crate::oracle::{Oracle, TaskTally};
@@ -19,7 +20,8 @@ const PAUSE_MAX_MS: u64 = 10_000;
 
 #[derive(Debug)]
 pub enum Timer {
-    /// Time to send the next request: from the client that counts tasks if `reads`, else from the client that adds them.
+    /// Time to send the next request: from the client that counts tasks if `reads`, else from the
+    /// client that adds them.
     Next {
         reads: bool,
     },
@@ -86,7 +88,8 @@ impl Clients {
         if reads { &mut self.reads } else { &mut self.adds }
     }
 
-    /// Returns which client sent a pending request: `true` for the reading client, `false` for the adding one, `None` if it is not pending.
+    /// Returns which client sent a pending request: `true` for the reading client, `false` for the
+    /// adding one, `None` if it is not pending.
     fn asked_by(&self, request: u64) -> Option<bool> {
         [false, true].into_iter().find(|reads| {
             let caller = if *reads { &self.reads } else { &self.adds };
@@ -103,7 +106,8 @@ impl Clients {
                 let any = world.chance.below(world.scenario.cluster.coordinators.into()) as u32;
                 let caller = self.caller(reads);
                 if reads {
-                    // Pick any coordinator, as a load balancer would: answers must be consistent across coordinators.
+                    // Pick any coordinator, as a load balancer would: answers must be consistent
+                    // across coordinators.
                     caller.coordinator = any;
                 }
                 caller.request = Some(request);
@@ -134,14 +138,20 @@ impl Clients {
             }
             Timer::Answer(request, answer) => {
                 let Some(reads) = self.asked_by(request) else { return };
-                world.note(Source::Client, "answer", &request.to_le_bytes(), || format!("{answer:?}"));
+                world.note(Source::Client, "answer", &request.to_le_bytes(), || {
+                    format!("{answer:?}")
+                });
                 match *answer {
                     Answer::Unavailable => self.try_again(world, reads),
                     Answer::Reply(reply) => self.added(world, &reply),
                     Answer::Count { tasks, completed } => {
                         world.counts.reads += 1;
                         let before = self.reads.before;
-                        world.oracle.read(world.queue.now_ms(), before, TaskTally { tasks, completed });
+                        world.oracle.read(
+                            world.queue.now_ms(),
+                            before,
+                            TaskTally { tasks, completed },
+                        );
                         let wait_ms = world.scenario.cluster.read_every_ms;
                         self.go_on(world, true, wait_ms);
                     }
@@ -171,10 +181,14 @@ impl Clients {
         world.in_ms(pause_ms, Event::Client(Timer::Next { reads }));
     }
 
-    /// Handles the reply to a change: moves to the next step if the whole change succeeded, else retries.
+    /// Handles the reply to a change: moves to the next step if the whole change succeeded, else
+    /// retries.
     fn added(&mut self, world: &mut World, reply: &Reply) {
         let there = |code: RefusalCode| {
-            matches!(code, RefusalCode::PoolExists | RefusalCode::JobExists | RefusalCode::TaskExists)
+            matches!(
+                code,
+                RefusalCode::PoolExists | RefusalCode::JobExists | RefusalCode::TaskExists
+            )
         };
         let is_done = match reply {
             Ok(Outcome::TasksAdded(added)) => {
@@ -208,7 +222,11 @@ impl Clients {
     /// Reports a violation unless all steps were sent and acknowledged.
     pub fn check(&self, oracle: &mut Oracle, now_ms: u64) {
         if self.done_at_ms.is_none() {
-            oracle.violated(now_ms, "everything_finishes", format!("the client is at step {}", self.at));
+            oracle.violated(
+                now_ms,
+                "everything_finishes",
+                format!("the client is at step {}", self.at),
+            );
         }
     }
 }

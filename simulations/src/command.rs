@@ -1,4 +1,5 @@
-//! Implements `lote sim`: runs one seed with a report, sweeps seeds until the first violation, or replays a seed and prints its events.
+//! Implements `lote sim`: runs one seed with a report, sweeps seeds until the first violation, or
+//! replays a seed and prints its events.
 
 mod raft;
 
@@ -30,8 +31,10 @@ impl Invocation {
         let named = BUILT_IN.iter().find(|(name, _)| *name == what.scenario);
         let text = match named {
             Some((_, text)) => (*text).to_owned(),
-            None if Path::new(&what.scenario).exists() => std::fs::read_to_string(&what.scenario)
-                .with_context(|| format!("could not read `{}`", what.scenario))?,
+            None if Path::new(&what.scenario).exists() => {
+                std::fs::read_to_string(&what.scenario)
+                    .with_context(|| format!("could not read `{}`", what.scenario))?
+            }
             None => bail!("`{}` is neither a file nor one of `lote sim list`", what.scenario),
         };
         let scenario = Scenario::parse_with(&text, &what.changes);
@@ -91,27 +94,36 @@ pub fn main(command: Sim) -> anyhow::Result<ExitCode> {
 
 /// Prints the table of planted bugs as Markdown, for `docs/development/planted-bugs.md`.
 fn bugs(seeds: u64) -> ExitCode {
-    println!("| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |");
+    println!(
+        "| bug | what is wrong | scenario | found in seed | by |\n| --- | --- | --- | ---: | --- |"
+    );
     let mut all_found = true;
     let mut tell = |bug: String, about: &str, scenario: &str, found: Option<(u64, &str)>| {
         all_found &= found.is_some();
-        let (seed, invariant) =
-            found.map_or((format!("none of {seeds}"), ""), |(seed, invariant)| (seed.to_string(), invariant));
+        let (seed, invariant) = found
+            .map_or((format!("none of {seeds}"), ""), |(seed, invariant)| {
+                (seed.to_string(), invariant)
+            });
         println!("| `{bug}` | {about} | {scenario} | {seed} | `{invariant}` |");
     };
-    let first = |violations: &[Violation]| violations.first().map_or("not finished", |first| first.invariant);
+    let first = |violations: &[Violation]| {
+        violations.first().map_or("not finished", |first| first.invariant)
+    };
     for bug in Sabotage::ALL.iter().copied() {
         let Some(scenario) = Scenario::named(bug.scenario()) else { continue };
         let found = (1..=seeds).find_map(|seed| {
-            let report = run_with(&scenario, seed, Options { sabotage: Some(bug), ..Options::default() });
+            let report =
+                run_with(&scenario, seed, Options { sabotage: Some(bug), ..Options::default() });
             (!report.is_clean()).then(|| (seed, first(&report.violations)))
         });
         tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
     }
     for bug in members::Bug::ALL.iter().copied() {
         let found = (1..=seeds).find_map(|seed| {
-            let report =
-                members::run_with(seed, members::Options { bug: Some(bug), ..members::Options::default() });
+            let report = members::run_with(
+                seed,
+                members::Options { bug: Some(bug), ..members::Options::default() },
+            );
             (!report.is_clean()).then(|| (seed, first(&report.violations)))
         });
         tell(format!("{bug:?}"), bug.about(), bug.scenario(), found);
@@ -123,7 +135,12 @@ fn verdict(is_clean: bool) -> ExitCode {
     if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn once(asked: &Invocation, seed: u64, page: Option<&Path>, output: Output) -> anyhow::Result<ExitCode> {
+fn once(
+    asked: &Invocation,
+    seed: u64,
+    page: Option<&Path>,
+    output: Output,
+) -> anyhow::Result<ExitCode> {
     let scenario = &asked.scenario;
     let report = run_with(scenario, seed, asked.options());
     if let Some(path) = page {
@@ -139,10 +156,11 @@ fn once(asked: &Invocation, seed: u64, page: Option<&Path>, output: Output) -> a
 
 fn print(asked: &Invocation, report: &Report) {
     println!("{report}");
-    let latency = [("added → started", report.series.waited), ("added → ended", report.series.took)];
+    let latency =
+        [("added → started", report.series.waited), ("added → ended", report.series.took)];
     let rows = latency.map(|(name, of)| {
-        let numbers =
-            [of.p50, of.p90, of.p99, of.max].map(|ms| format!("{}.{:03} s", ms / 1_000, ms % 1_000));
+        let numbers = [of.p50, of.p90, of.p99, of.max]
+            .map(|ms| format!("{}.{:03} s", ms / 1_000, ms % 1_000));
         [vec![name.to_owned()], numbers.to_vec()].concat()
     });
     println!("{}", table(&["TASKS", "P50", "P90", "P99", "MAX"], &rows));
@@ -155,7 +173,8 @@ fn print(asked: &Invocation, report: &Report) {
 }
 
 fn as_json(report: &Report) -> Value {
-    let violation = |it: &Violation| json!({ "atMs": it.at_ms, "invariant": it.invariant, "what": it.what });
+    let violation =
+        |it: &Violation| json!({ "atMs": it.at_ms, "invariant": it.invariant, "what": it.what });
     let counts: serde_json::Map<String, Value> = report
         .counts
         .named()
@@ -171,7 +190,12 @@ fn as_json(report: &Report) -> Value {
     })
 }
 
-fn replay(asked: &Invocation, seed: u64, until: Option<Seconds>, trace: bool) -> anyhow::Result<ExitCode> {
+fn replay(
+    asked: &Invocation,
+    seed: u64,
+    until: Option<Seconds>,
+    trace: bool,
+) -> anyhow::Result<ExitCode> {
     let scenario = &asked.scenario;
     let mut options = asked.options();
     options.until_ms = until.map(|until| until.0.saturating_mul(1_000));
@@ -217,13 +241,21 @@ impl Tally {
     }
 }
 
-fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) -> anyhow::Result<ExitCode> {
+fn sweep(
+    asked: &Invocation,
+    first: u64,
+    seeds: u64,
+    jobs: u64,
+    output: Output,
+) -> anyhow::Result<ExitCode> {
     let scenario = &asked.scenario;
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
     let bar = if output == Output::Json { ProgressBar::hidden() } else { ProgressBar::new(seeds) };
-    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left")?);
+    bar.set_style(ProgressStyle::with_template(
+        "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
+    )?);
     let used_before = cpu_seconds();
     let mut tally = Tally::default();
     std::thread::scope(|scope| {
@@ -261,8 +293,11 @@ fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) 
     let found = tally.found.as_ref();
     match output {
         Output::Json => {
-            let counts: serde_json::Map<String, Value> =
-                tally.counts.iter().map(|(name, sum)| (name.replace(' ', "-"), json!(sum))).collect();
+            let counts: serde_json::Map<String, Value> = tally
+                .counts
+                .iter()
+                .map(|(name, sum)| (name.replace(' ', "-"), json!(sum)))
+                .collect();
             let value = json!({
                 "scenario": scenario.name, "runs": tally.runs, "virtualSeconds": tally.virtual_ms / 1_000,
                 "cpuSeconds": cpu, "virtualSecondsPerCpuSecond": tally.rate(cpu),
@@ -273,15 +308,19 @@ fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) 
         }
         Output::Text => {
             println!(
-                "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU ({:.0} each), {} events",
+                "{}: {} runs from seed {first} on, {} simulated seconds in {cpu:.1} s of CPU \
+                 ({:.0} each), {} events",
                 scenario.name,
                 tally.runs,
                 tally.virtual_ms / 1_000,
                 tally.rate(cpu),
                 tally.events
             );
-            let rows: Vec<_> =
-                tally.counts.iter().map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()]).collect();
+            let rows: Vec<_> = tally
+                .counts
+                .iter()
+                .map(|(name, sum)| vec![(*name).to_owned(), sum.to_string()])
+                .collect();
             println!("{}", table(&["WHAT HAPPENED", "TIMES"], &rows));
             match found {
                 None => println!("no violation"),
@@ -294,10 +333,13 @@ fn sweep(asked: &Invocation, first: u64, seeds: u64, jobs: u64, output: Output) 
     Ok(verdict(found.is_none()))
 }
 
-/// Returns the CPU time of this process in seconds, with a resolution of 10 ms; 0 if it is unavailable.
+/// Returns the CPU time of this process in seconds, with a resolution of 10 ms; 0 if it is
+/// unavailable.
 fn cpu_seconds() -> f64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Skip the process name in parentheses, which may contain any character. Fields 12 and 13 after it are CPU times in ticks of 10 ms.
-    let fields = text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11).take(2);
+    // Skip the process name in parentheses, which may contain any character. Fields 12 and 13 after
+    // it are CPU times in ticks of 10 ms.
+    let fields =
+        text.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<u64>().ok()).sum::<u64>() as f64 / 100.0
 }

@@ -1,8 +1,10 @@
-//! A simulated coordinator: a Raft member with its log, its rows and its replica of the state, plus the leader's actor tree while it leads.
+//! A simulated coordinator: a Raft member with its log, its rows and its replica of the state, plus
+//! the leader's actor tree while it leads.
 //!
-//! This module replaces production's `replication/` and `engine.rs` and keeps their order: once a majority has an entry on stable storage,
-//! the coordinator applies it, stores the rows, answers the commands and acts on the events. A crash loses everything except the disk and
-//! the synced part of the log.
+//! This module replaces production's `replication/` and `engine.rs` and keeps their order: once a
+//! majority has an entry on stable storage, the coordinator applies it, stores the rows, answers
+//! the commands and acts on the events. A crash loses everything except the disk and the synced
+//! part of the log.
 //!
 //! ```text
 //!  mod      process lifecycle, messages, apply            raft      terms, votes, entries
@@ -34,7 +36,9 @@ use leader::{Leader, Waiter};
 use lote_coordinator::replication::{ClockCore, Reading};
 use lote_coordinator::state::{Batch, Cluster, Command, IdempotencyKey, Reply};
 use lote_shared::model::Timestamp;
-use raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, Entry, HEARTBEAT_MS, Letter, LogPosition, Raft, Words};
+use raft::{
+    ELECTION_MAX_MS, ELECTION_MIN_MS, Entry, HEARTBEAT_MS, Letter, LogPosition, Raft, Words,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -74,7 +78,8 @@ pub enum PeerMessage {
     Raft(Letter),
     /// Client commands, forwarded to the leader.
     Forward(Vec<Command>),
-    /// The whole state as of `up_to`, for a member that lacks entries which the leader has already purged.
+    /// The whole state as of `up_to`, for a member that lacks entries which the leader has already
+    /// purged.
     State {
         from: u32,
         term: u64,
@@ -115,7 +120,8 @@ pub struct Coordinator {
     /// Events held back while the process is paused; `None` if it is not paused.
     held: Option<Vec<Event>>,
     disk_is_full: bool,
-    /// Drift of the machine's monotonic clock in parts per million; positive if the clock runs fast.
+    /// Drift of the machine's monotonic clock in parts per million; positive if the clock runs
+    /// fast.
     clock_error_ppm: i64,
     /// Offset of the machine's wall clock from the true time.
     clock_off_ms: i64,
@@ -124,8 +130,9 @@ pub struct Coordinator {
 /// The volatile state, which a crash loses.
 #[derive(Debug)]
 struct Process {
-    /// This coordinator's replica of the state. If all coordinators share one ([`SharedClusterState`]), this field is set only while this
-    /// coordinator needs to read the state.
+    /// This coordinator's replica of the state. If all coordinators share one
+    /// ([`SharedClusterState`]), this field is set only while this coordinator needs to read the
+    /// state.
     cluster: Option<Arc<Cluster>>,
     applied: LogPosition,
     seen: StateSummary,
@@ -234,8 +241,11 @@ impl Coordinator {
         world.serves(self.machine(), true);
         let Some((cluster, seen)) = self.load(world) else { return };
         let forgets = world.is_sabotaged(Sabotage::ForgetLog);
-        let applied = if forgets { self.raft.stored() } else { self.raft.place(self.disk.flushed()) };
-        world.note(self.source(), "start", &self.epoch.to_le_bytes(), || format!("from {applied:?}"));
+        let applied =
+            if forgets { self.raft.stored() } else { self.raft.place(self.disk.flushed()) };
+        world.note(self.source(), "start", &self.epoch.to_le_bytes(), || {
+            format!("from {applied:?}")
+        });
         self.raft.boasts = world.is_sabotaged(Sabotage::StoredBeforeSynced);
         self.process = Some(Process {
             clock: ClockCore::new(seen.clock),
@@ -276,7 +286,8 @@ impl Coordinator {
         }
     }
 
-    /// Kills the process; the disk survives. Returns true if its connections broke visibly, false if they only fell silent (power loss).
+    /// Kills the process; the disk survives. Returns true if its connections broke visibly, false
+    /// if they only fell silent (power loss).
     pub fn crash(&mut self, world: &mut World, outage_ms: u64) -> bool {
         let Some(process) = self.process.take() else { return false };
         self.held = None;
@@ -310,7 +321,8 @@ impl Coordinator {
         self.disk = Disk::default();
         self.flushed(world);
         let forgets = world.is_sabotaged(Sabotage::VoteAfterLoss);
-        self.raft = if forgets { Raft::new(self.number, size) } else { Raft::learner(self.number, size) };
+        self.raft =
+            if forgets { Raft::new(self.number, size) } else { Raft::learner(self.number, size) };
     }
 
     fn flushed(&self, world: &mut World) {
@@ -324,7 +336,8 @@ impl Coordinator {
         self.raft.votes()
     }
 
-    /// Makes the disk full for `outage_ms`: a leader resigns, and a follower acknowledges no more entries.
+    /// Makes the disk full for `outage_ms`: a leader resigns, and a follower acknowledges no more
+    /// entries.
     pub fn fill_disk(&mut self, world: &mut World, outage_ms: u64) {
         if self.disk_is_full {
             return;
@@ -346,7 +359,8 @@ impl Coordinator {
         }
     }
 
-    /// Shifts the wall clock forwards or backwards by `by_ms`, or corrects it if it is already wrong.
+    /// Shifts the wall clock forwards or backwards by `by_ms`, or corrects it if it is already
+    /// wrong.
     pub fn set_clock_wrong(&mut self, world: &mut World, by_ms: u64) {
         world.counts.clock_jumps += 1;
         let by_ms = i64::try_from(by_ms).unwrap_or(0);
@@ -403,7 +417,8 @@ impl Coordinator {
                 if let Some(process) = &self.process {
                     let applied = process.applied.index;
                     self.disk.flush(applied);
-                    let keep = if world.scenario.cluster.coordinators > 1 { ENTRIES_KEPT } else { 0 };
+                    let keep =
+                        if world.scenario.cluster.coordinators > 1 { ENTRIES_KEPT } else { 0 };
                     self.raft.purge(applied, keep);
                 }
                 self.flushed(world);
@@ -418,7 +433,9 @@ impl Coordinator {
             }
             Timer::Heartbeat { .. } => {}
             Timer::Front => self.front_is_due(world),
-            Timer::Tree { term, timer } if self.reign() == Some(term) => self.on_tree_timer(world, timer),
+            Timer::Tree { term, timer } if self.reign() == Some(term) => {
+                self.on_tree_timer(world, timer)
+            }
             Timer::Tree { .. } => {}
         }
     }
@@ -466,14 +483,17 @@ impl Coordinator {
                 self.follow(world, words);
             }
             PeerMessage::Forward(commands) => self.take_forwarded(world, commands),
-            PeerMessage::State { from, term, up_to, rows } => self.install(world, from, term, up_to, rows),
+            PeerMessage::State { from, term, up_to, rows } => {
+                self.install(world, from, term, up_to, rows)
+            }
             PeerMessage::AskIndex { from, read } => self.ask_quorum(world, from, read),
             PeerMessage::Index { read, index } => self.on_index(world, read, index),
         }
     }
 
     fn send(&self, world: &mut World, to: u32, mail: PeerMessage) {
-        let due = world.network.letter(world.queue.now_ms(), self.machine(), Machine::Coordinator(to));
+        let due =
+            world.network.letter(world.queue.now_ms(), self.machine(), Machine::Coordinator(to));
         for at_ms in due {
             world.counts.letters += 1;
             world.queue.at(at_ms, Event::Mail { to, mail: Box::new(mail.clone()) });
@@ -485,8 +505,8 @@ impl Coordinator {
         self.say_words(world, words);
         self.keep_beating(world);
         self.write_log(world);
-        // Check leadership before applying entries, so that a former leader's actors get no more events. Check again afterwards, so that a
-        // new leader's actors see all entries.
+        // Check leadership before applying entries, so that a former leader's actors get no more
+        // events. Check again afterwards, so that a new leader's actors see all entries.
         self.follow_leadership(world);
         self.apply(world);
         self.follow_leadership(world);
@@ -497,7 +517,10 @@ impl Coordinator {
     fn keep_beating(&mut self, world: &mut World) {
         let term = self.raft.term();
         let Some(process) = &mut self.process else { return };
-        if self.raft.leads() && process.beats_in != Some(term) && world.scenario.cluster.coordinators > 1 {
+        if self.raft.leads()
+            && process.beats_in != Some(term)
+            && world.scenario.cluster.coordinators > 1
+        {
             process.beats_in = Some(term);
             self.timer(world, HEARTBEAT_MS, Timer::Heartbeat { term });
         }
@@ -514,7 +537,9 @@ impl Coordinator {
     /// Starts writing the unsynced part of the log, one write at a time.
     fn write_log(&mut self, world: &mut World) {
         let Some(process) = &mut self.process else { return };
-        let Some(up_to) = self.raft.unsynced().filter(|_| !process.is_syncing && !self.disk_is_full) else {
+        let Some(up_to) =
+            self.raft.unsynced().filter(|_| !process.is_syncing && !self.disk_is_full)
+        else {
             return;
         };
         process.is_syncing = true;
@@ -577,13 +602,15 @@ impl Coordinator {
         self.look_what_is_due(world);
     }
 
-    /// Applies an entry to this coordinator's own state. The oracle compares the result with that of the other coordinators.
+    /// Applies an entry to this coordinator's own state. The oracle compares the result with that
+    /// of the other coordinators.
     fn apply_alone(&mut self, world: &mut World, entry: &Entry) -> Option<Arc<AppliedEntry>> {
         let process = self.process.as_mut()?;
         let cluster = Arc::make_mut(process.cluster.as_mut()?);
         let index = entry.place.index;
-        let skips =
-            world.is_sabotaged(Sabotage::SkipEntry) && process.leader.is_none() && index.is_multiple_of(97);
+        let skips = world.is_sabotaged(Sabotage::SkipEntry)
+            && process.leader.is_none()
+            && index.is_multiple_of(97);
         let mut batch = Batch::for_commands(entry.commands.len());
         let came = if skips {
             AppliedEntry::default()
@@ -599,7 +626,8 @@ impl Coordinator {
         Some(Arc::new(came))
     }
 
-    /// Applies an entry to the shared state, or reuses the result if another coordinator has already applied it.
+    /// Applies an entry to the shared state, or reuses the result if another coordinator has
+    /// already applied it.
     fn apply_for_all(&mut self, world: &mut World, entry: &Entry) -> Option<Arc<AppliedEntry>> {
         let process = self.process.as_mut()?;
         let now_ms = world.queue.now_ms();
@@ -635,7 +663,8 @@ impl Coordinator {
         let now_ms = self.clock_ms(world);
         for to in self.raft.behind() {
             let Some(process) = &mut self.process else { return };
-            if process.states_sent.get(&to).is_some_and(|sent_ms| now_ms < sent_ms + STATE_AGAIN_MS) {
+            if process.states_sent.get(&to).is_some_and(|sent_ms| now_ms < sent_ms + STATE_AGAIN_MS)
+            {
                 continue;
             }
             process.states_sent.insert(to, now_ms);

@@ -1,10 +1,12 @@
-//! The fault schedule. It is generated before the run, so that no fault depends on the effects of other faults.
+//! The fault schedule. It is generated before the run, so that no fault depends on the effects of
+//! other faults.
 
 use crate::scenario::{FaultsScenario, Planned};
 use crate::world::Stream;
 use serde::{Deserialize, Serialize};
 
-/// The kinds of faults. A coordinator fault hits either the leader or the coordinator with the fault's number.
+/// The kinds of faults. A coordinator fault hits either the leader or the coordinator with the
+/// fault's number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -32,7 +34,8 @@ pub enum Kind {
     CoordinatorRestart,
     /// The leader's process is paused.
     CoordinatorPause,
-    /// A coordinator is cut off from the other coordinators; hosts and clients still reach every coordinator.
+    /// A coordinator is cut off from the other coordinators; hosts and clients still reach every
+    /// coordinator.
     CoordinatorPartition,
     /// The leader is cut off together with a third of the hosts.
     Island,
@@ -46,7 +49,8 @@ pub enum Kind {
     GroupRestart,
     /// An operator reboots a host's node, either ending its tasks or waiting for them.
     NodeReboot,
-    /// A host shuts down in good order and boots again. Its worker stops either before or after its tasks.
+    /// A host shuts down in good order and boots again. Its worker stops either before or after its
+    /// tasks.
     HostShutdown,
 }
 
@@ -100,7 +104,8 @@ impl Kind {
     }
 }
 
-/// Generates all faults of a run. The intervals between faults of one kind are exponentially distributed.
+/// Generates all faults of a run. The intervals between faults of one kind are exponentially
+/// distributed.
 pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u64, Fault)> {
     let mut faults = Vec::new();
     for (kind, per_1000_minutes) in &scenario.rates {
@@ -113,8 +118,11 @@ pub fn plan(scenario: &FaultsScenario, hosts: u32, mut stream: Stream) -> Vec<(u
         let mut at_ms = scenario.from_ms + stream.exponential(mean_ms);
         while at_ms < scenario.until_ms {
             let host = stream.below(u64::from(hosts)) as u32;
-            let outage =
-                if kind.is_of_coordinator() { scenario.coordinator_outage_ms } else { scenario.outage_ms };
+            let outage = if kind.is_of_coordinator() {
+                scenario.coordinator_outage_ms
+            } else {
+                scenario.outage_ms
+            };
             faults.push((at_ms, Fault { kind, host, outage_ms: outage.draw(&mut stream) }));
             at_ms += 1 + stream.exponential(mean_ms);
         }
@@ -164,13 +172,21 @@ mod tests {
             share: None,
             outage_ms: Between { min: 7, max: 7 },
         };
-        let half = Planned { fault: Kind::HostDeath, times: 1, share: Some(500), ..once_each.clone() };
-        let scenario = FaultsScenario { planned: vec![once_each, half], ..FaultsScenario::default() };
+        let half =
+            Planned { fault: Kind::HostDeath, times: 1, share: Some(500), ..once_each.clone() };
+        let scenario =
+            FaultsScenario { planned: vec![once_each, half], ..FaultsScenario::default() };
         let faults = plan(&scenario, 10, Random::new(1).stream("faults", &[]));
         let of = |kind| {
-            faults.iter().filter(move |(_, fault)| fault.kind == kind).map(|(at, fault)| (*at, fault.host))
+            faults
+                .iter()
+                .filter(move |(_, fault)| fault.kind == kind)
+                .map(|(at, fault)| (*at, fault.host))
         };
-        assert_eq!(of(Kind::WorkerRestart).collect::<Vec<_>>(), [(1_000, 0), (1_500, 1), (2_000, 2)]);
+        assert_eq!(
+            of(Kind::WorkerRestart).collect::<Vec<_>>(),
+            [(1_000, 0), (1_500, 1), (2_000, 2)]
+        );
         let dead: std::collections::BTreeSet<_> = of(Kind::HostDeath).collect();
         assert_eq!((dead.len(), of(Kind::HostDeath).count()), (5, 5), "five different ones");
     }

@@ -1,4 +1,5 @@
-//! A simulated host: a machine with a disk, a keeper that owns the processes, and a worker that can crash separately.
+//! A simulated host: a machine with a disk, a keeper that owns the processes, and a worker that can
+//! crash separately.
 //!
 //! ```text
 //!   crash    machine off: processes, keeper and worker gone, another boot id; of unsynced files only some are left
@@ -140,7 +141,8 @@ impl Host {
     /// Sets a timer for when the boot clock shows `clock_ms`.
     fn at_clock(&self, world: &mut World, clock_ms: u64, timer: Timer) {
         let speed = 1_000_000_u64.saturating_add_signed(self.clock_error_ppm);
-        // The product saturates only beyond five hundred years, where the exact time does not matter.
+        // The product saturates only beyond five hundred years, where the exact time does not
+        // matter.
         let passed_ms = clock_ms.saturating_mul(1_000_000).div_ceil(speed);
         let at_ms = self.booted_at_ms.saturating_add(passed_ms);
         world.queue.at(at_ms, Event::Host { host: self.number, timer });
@@ -164,9 +166,15 @@ impl Host {
         }
         match timer {
             Timer::PowerOn if self.keeper.is_none() => self.power_on(world),
-            Timer::PowerOff { boot, outage_ms } if boot == self.boot => self.crash(world, Some(outage_ms)),
-            Timer::WorkerStarts if self.keeper.is_some() && self.worker.is_none() => self.start_worker(world),
-            Timer::WorkerResumes { worker } if worker == self.workers && self.still == PauseState::Worker => {
+            Timer::PowerOff { boot, outage_ms } if boot == self.boot => {
+                self.crash(world, Some(outage_ms))
+            }
+            Timer::WorkerStarts if self.keeper.is_some() && self.worker.is_none() => {
+                self.start_worker(world)
+            }
+            Timer::WorkerResumes { worker }
+                if worker == self.workers && self.still == PauseState::Worker =>
+            {
                 self.note(world, "worker-resumes");
                 self.move_again(world);
             }
@@ -174,7 +182,9 @@ impl Host {
             Timer::Keeper { boot, timer } if boot == self.boot => {
                 let clock_ms = self.clock_ms(world);
                 if let Some(keeper) = &mut self.keeper {
-                    if timer == keeper::Timer::Deadline && world.is_sabotaged(Sabotage::IgnoreDeadline) {
+                    if timer == keeper::Timer::Deadline
+                        && world.is_sabotaged(Sabotage::IgnoreDeadline)
+                    {
                         return;
                     }
                     let effects = keeper.tick(clock_ms, timer);
@@ -210,7 +220,8 @@ impl Host {
         }
         self.disk.exits = keeper.power_loss(|| world.chance.coin());
         if let Some(session) = self.worker.take().and_then(|worker| worker.connection())
-            && let Some((at_ms, notice)) = world.network.vanish(world.queue.now_ms(), session, Side::Host)
+            && let Some((at_ms, notice)) =
+                world.network.vanish(world.queue.now_ms(), session, Side::Host)
         {
             world.queue.at(at_ms, Event::Notice(notice));
         }
@@ -300,7 +311,8 @@ impl Host {
         self.workers += 1;
         self.still = PauseState::No;
         self.held.clear();
-        world.in_ms(outage_ms.max(1), Event::Host { host: self.number, timer: Timer::WorkerStarts });
+        world
+            .in_ms(outage_ms.max(1), Event::Host { host: self.number, timer: Timer::WorkerStarts });
     }
 
     pub fn pause_worker(&mut self, world: &mut World, outage_ms: u64) {
@@ -318,10 +330,13 @@ impl Host {
         if self.is_still() {
             return;
         }
-        let Some(session) = self.worker.as_ref().and_then(|worker| worker.connection()) else { return };
+        let Some(session) = self.worker.as_ref().and_then(|worker| worker.connection()) else {
+            return;
+        };
         if world.chance.coin() {
             world.close(session, Side::Host, true);
-        } else if let Some((at_ms, notice)) = world.network.vanish(world.queue.now_ms(), session, Side::Host)
+        } else if let Some((at_ms, notice)) =
+            world.network.vanish(world.queue.now_ms(), session, Side::Host)
         {
             world.queue.at(at_ms, Event::Notice(notice));
         }
@@ -347,7 +362,11 @@ impl Host {
         self.with_worker(world, |worker, bench| worker.session_over(bench, session));
     }
 
-    fn with_worker(&mut self, world: &mut World, act: impl FnOnce(&mut Worker, &mut WorkerEnvironment)) {
+    fn with_worker(
+        &mut self,
+        world: &mut World,
+        act: impl FnOnce(&mut Worker, &mut WorkerEnvironment),
+    ) {
         let Some(mut worker) = self.worker.take() else { return };
         act(&mut worker, &mut WorkerEnvironment { host: self, world });
         self.worker = Some(worker);
@@ -379,7 +398,8 @@ impl Host {
                 }
                 keeper::Effect::Born(attempt, slots) => {
                     world.counts.attempts += 1;
-                    let there = u32::from(world.scenario.pool.slots_per_node) * self.disk.nodes.len() as u32;
+                    let there = u32::from(world.scenario.pool.slots_per_node)
+                        * self.disk.nodes.len() as u32;
                     world.oracle.born(world.queue.now_ms(), self.number, attempt, slots, there);
                     let number = attempt.task.0.to_le_bytes();
                     world.note(Source::Host(self.number), "born", &number, || attempt.to_string());
@@ -417,7 +437,10 @@ impl WorkerEnvironment<'_> {
         self.at(self.clock_ms() + delay_ms, timer);
     }
 
-    fn with_keeper(&mut self, act: impl FnOnce(&mut Keeper<worker::Context>, u64) -> keeper::Effects) {
+    fn with_keeper(
+        &mut self,
+        act: impl FnOnce(&mut Keeper<worker::Context>, u64) -> keeper::Effects,
+    ) {
         let clock_ms = self.clock_ms();
         let effects = self.host.keeper.as_mut().map(|keeper| act(keeper, clock_ms));
         self.host.keeper_effects(self.world, effects.unwrap_or_default());
@@ -428,7 +451,8 @@ impl WorkerEnvironment<'_> {
         let clock_ms = self.clock_ms();
         let attempt = work.launch.attempt;
         let job = job_named(&self.world.scenario, &work.job.job_id);
-        let mut lifetime = process::Lifetime::of(self.world.random, job, attempt, work.launch.slots);
+        let mut lifetime =
+            process::Lifetime::of(self.world.random, job, attempt, work.launch.slots);
         match work.launch.part {
             Part::Whole => {}
             Part::Coordination { task, number, .. } => {

@@ -1,4 +1,5 @@
-//! Renders a report as a self-contained HTML page, with charts on one axis of virtual time and tables of numbers.
+//! Renders a report as a self-contained HTML page, with charts on one axis of virtual time and
+//! tables of numbers.
 
 use crate::report::Report;
 use crate::scenario::Scenario;
@@ -14,14 +15,20 @@ const LANE: u64 = 14;
 const LINKS_MAX: usize = 12;
 
 const STYLE: &str = "\
-:root{color-scheme:light dark;--ink:#1c2733;--faint:#8894a1;--grid:#d9dfe5;--a:#1769aa;--b:#c4461c;--paper:#fff}\
-@media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--faint:#8d99a5;--grid:#34404c;--a:#63b0ee;--b:#f08a5d;--paper:#161c22}}\
-body{font:15px/1.45 system-ui,sans-serif;color:var(--ink);background:var(--paper);max-width:1060px;margin:2rem auto;padding:0 1rem}\
-h1{font-size:1.5rem}h2{font-size:1.05rem;margin:1.6rem 0 .3rem}svg{width:100%;height:auto;display:block;overflow:visible}\
-svg text{font:11px system-ui,sans-serif;fill:var(--faint)}table{border-collapse:collapse}td,th{padding:.15rem .9rem .15rem 0;text-align:left}\
-td.n{text-align:right;font-variant-numeric:tabular-nums}.bad{color:var(--b);font-weight:600}.a{color:var(--a)}.b{color:var(--b)}\
-pre{overflow:auto;border:1px solid var(--grid);padding:.6rem;font-size:12px}.grid{stroke:var(--grid)}\
-.la{fill:none;stroke:var(--a);stroke-width:1.5}.lb{fill:none;stroke:var(--b);stroke-width:1.5}.fa{fill:var(--a);opacity:.15}";
+:root{color-scheme:light \
+     dark;--ink:#1c2733;--faint:#8894a1;--grid:#d9dfe5;--a:#1769aa;--b:#c4461c;--paper:#fff}@\
+     media(prefers-color-scheme:dark){:root{--ink:#e4e9ee;--faint:#8d99a5;--grid:#34404c;--a:#\
+     63b0ee;--b:#f08a5d;--paper:#161c22}}body{font:15px/1.45 \
+     system-ui,sans-serif;color:var(--ink);background:var(--paper);max-width:1060px;margin:2rem \
+     auto;padding:0 1rem}h1{font-size:1.5rem}h2{font-size:1.05rem;margin:1.6rem 0 \
+     .3rem}svg{width:100%;height:auto;display:block;overflow:visible}svg text{font:11px \
+     system-ui,sans-serif;fill:var(--faint)}table{border-collapse:collapse}td,th{padding:.15rem \
+     .9rem .15rem \
+     0;text-align:left}td.n{text-align:right;font-variant-numeric:tabular-nums}.bad{color:\
+     var(--b);font-weight:600}.a{color:var(--a)}.b{color:var(--b)}pre{overflow:auto;border:1px \
+     solid var(--grid);padding:.6rem;font-size:12px}.grid{stroke:var(--grid)}.la{fill:none;stroke:\
+     var(--a);stroke-width:1.5}.lb{fill:none;stroke:var(--b);stroke-width:1.5}.fa{fill:var(--a);\
+     opacity:.15}";
 
 /// Renders the report as HTML.
 pub fn page(scenario: &Scenario, report: &Report) -> String {
@@ -31,7 +38,8 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
     let _ = write!(
         out,
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
-         content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style><h1>{title}</h1>"
+         content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style><h1>{title}</\
+         h1>"
     );
     head(&mut out, report);
     let samples = &report.series.samples;
@@ -39,8 +47,13 @@ pub fn page(scenario: &Scenario, report: &Report) -> String {
     let chart = |out: &mut String, name: &str, lines: [(&str, Vec<(u64, u64)>); 2]| {
         axis.chart(out, name, &lines);
     };
-    let of = |value: fn(&Sample) -> u64| samples.iter().map(|sample| (sample.at_ms, value(sample))).collect();
-    let slots = [("slots of nodes that take tasks", of(|it| it.slots)), ("processes", of(|it| it.processes))];
+    let of = |value: fn(&Sample) -> u64| {
+        samples.iter().map(|sample| (sample.at_ms, value(sample))).collect()
+    };
+    let slots = [
+        ("slots of nodes that take tasks", of(|it| it.slots)),
+        ("processes", of(|it| it.processes)),
+    ];
     chart(&mut out, "Utilisation", slots);
     let tasks = [("waiting", of(|it| it.queued)), ("completed", of(|it| it.completed))];
     chart(&mut out, "Tasks", tasks);
@@ -93,8 +106,13 @@ impl Axis {
     }
 
     fn chart(&self, out: &mut String, name: &str, lines: &[(&str, Vec<(u64, u64)>)]) {
-        let top =
-            lines.iter().flat_map(|(_, points)| points).map(|(_, value)| *value).max().unwrap_or(0).max(1);
+        let top = lines
+            .iter()
+            .flat_map(|(_, points)| points)
+            .map(|(_, value)| *value)
+            .max()
+            .unwrap_or(0)
+            .max(1);
         let y = |value: u64| HEIGHT - value * HEIGHT / top;
         let legend: Vec<String> = lines
             .iter()
@@ -104,7 +122,8 @@ impl Axis {
             .collect();
         let _ = write!(
             out,
-            "<h2>{} <small>{}</small></h2><svg viewBox=\"-60 -8 {} {}\" role=\"img\" aria-label=\"{}\">",
+            "<h2>{} <small>{}</small></h2><svg viewBox=\"-60 -8 {} {}\" role=\"img\" \
+             aria-label=\"{}\">",
             escape(name),
             legend.join(" "),
             WIDTH + 80,
@@ -115,7 +134,8 @@ impl Axis {
             let value = top * quarter / 4;
             let _ = write!(
                 out,
-                "<path class=\"grid\" d=\"M0 {0}H{WIDTH}\"/><text x=\"-6\" y=\"{1}\" text-anchor=\"end\">{2}</text>",
+                "<path class=\"grid\" d=\"M0 {0}H{WIDTH}\"/><text x=\"-6\" y=\"{1}\" \
+                 text-anchor=\"end\">{2}</text>",
                 y(value),
                 y(value) + 4,
                 short(value)
@@ -135,8 +155,10 @@ impl Axis {
             if points.is_empty() {
                 continue;
             }
-            let path: Vec<String> =
-                points.iter().map(|(at_ms, value)| format!("{} {}", self.x(*at_ms), y(*value))).collect();
+            let path: Vec<String> = points
+                .iter()
+                .map(|(at_ms, value)| format!("{} {}", self.x(*at_ms), y(*value)))
+                .collect();
             let _ = write!(out, "<polyline class=\"{class}\" points=\"{}\"/>", path.join(","));
         }
         out.push_str("</svg>");
@@ -175,7 +197,8 @@ impl Axis {
                 let to = self.x(at_ms + outage_ms);
                 let _ = write!(
                     out,
-                    "<rect class=\"fa\" x=\"{from}\" y=\"{y}\" width=\"{}\" height=\"{}\"/><path class=\"lb\" d=\"M{from} {y}v{}\"/>",
+                    "<rect class=\"fa\" x=\"{from}\" y=\"{y}\" width=\"{}\" height=\"{}\"/><path \
+                     class=\"lb\" d=\"M{from} {y}v{}\"/>",
                     (to - from).max(1),
                     LANE - 3,
                     LANE - 3
@@ -187,11 +210,17 @@ impl Axis {
 }
 
 fn numbers(out: &mut String, report: &Report) {
-    out.push_str("<h2>Task latency in ms</h2><table><tr><th></th><th>p50</th><th>p90</th><th>p99</th><th>max</th></tr>");
-    for (name, of) in [("added → started", report.series.waited), ("added → ended", report.series.took)] {
+    out.push_str(
+        "<h2>Task latency in \
+         ms</h2><table><tr><th></th><th>p50</th><th>p90</th><th>p99</th><th>max</th></tr>",
+    );
+    for (name, of) in
+        [("added → started", report.series.waited), ("added → ended", report.series.took)]
+    {
         let _ = write!(
             out,
-            "<tr><td>{name}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td class=\"n\">{}</td></tr>",
+            "<tr><td>{name}</td><td class=\"n\">{}</td><td class=\"n\">{}</td><td \
+             class=\"n\">{}</td><td class=\"n\">{}</td></tr>",
             of.p50, of.p90, of.p99, of.max
         );
     }
@@ -207,11 +236,15 @@ fn links(out: &mut String, report: &Report) {
     links.sort_by_key(|(host, bytes)| (std::cmp::Reverse(bytes.iter().sum::<u64>()), *host));
     let _ = write!(
         out,
-        "<h2>Bytes by link</h2><p>The busiest of {}.</p><table><tr><th>host</th><th>to it</th><th>from it</th></tr>",
+        "<h2>Bytes by link</h2><p>The busiest of {}.</p><table><tr><th>host</th><th>to \
+         it</th><th>from it</th></tr>",
         links.len()
     );
     for (host, [to, from]) in links.into_iter().take(LINKS_MAX) {
-        let _ = write!(out, "<tr><td>{host}</td><td class=\"n\">{to}</td><td class=\"n\">{from}</td></tr>");
+        let _ = write!(
+            out,
+            "<tr><td>{host}</td><td class=\"n\">{to}</td><td class=\"n\">{from}</td></tr>"
+        );
     }
     out.push_str("</table>");
 }
@@ -239,11 +272,18 @@ mod tests {
         let mut scenario = Scenario::first_light();
         scenario.name = "<script>".to_owned();
         scenario.job.tasks = 5_000;
-        let report = run_with(&scenario, 3, Options { until_ms: Some(30_000), ..Options::default() });
+        let report =
+            run_with(&scenario, 3, Options { until_ms: Some(30_000), ..Options::default() });
         assert!(report.cut_short && report.finished_at_ms.is_none());
         let page = page(&scenario, &report);
-        assert!(page.contains("&lt;script&gt;, seed 3") && !page.contains("<script"), "names are text");
-        assert!(!page.contains("http:") && !page.contains("https:"), "nothing is loaded from elsewhere");
+        assert!(
+            page.contains("&lt;script&gt;, seed 3") && !page.contains("<script"),
+            "names are text"
+        );
+        assert!(
+            !page.contains("http:") && !page.contains("https:"),
+            "nothing is loaded from elsewhere"
+        );
         for part in [
             "Utilisation",
             "Tasks",

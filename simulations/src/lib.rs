@@ -1,8 +1,9 @@
 //! The simulator: runs the production decision logic in a deterministic, simulated environment.
 //!
-//! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`, `Reconciliation`, `Session`, `LeaseBook`,
-//! `LeaseClock`, `NodeMachine` and `AttemptMachine` through a virtual network, disk, keeper and processes. Everything
-//! random comes from one seed, every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
+//! One event queue in virtual milliseconds drives the real `Cluster`, `Dispatcher`, `Allocator`,
+//! `Reconciliation`, `Session`, `LeaseBook`, `LeaseClock`, `NodeMachine` and `AttemptMachine`
+//! through a virtual network, disk, keeper and processes. Everything random comes from one seed,
+//! every event goes into one hash; so a run can be repeated to the bit, and a bug has a seed.
 //!
 //! ```text
 //!  client ──► coordinator ── sessions over the network ──► host ── worker ──► keeper ──► processes
@@ -11,8 +12,9 @@
 //!                                  └────────────── oracle: checks all of it ──────────────┘
 //! ```
 //!
-//! [`coordinator`] and [`host`] replace the actors and tokio tasks of production, and must stay equally thin. [`world`]
-//! knows nothing of batch scheduling. [`oracle`] checks global properties that no single machine can observe.
+//! [`coordinator`] and [`host`] replace the actors and tokio tasks of production, and must stay
+//! equally thin. [`world`] knows nothing of batch scheduling. [`oracle`] checks global properties
+//! that no single machine can observe.
 
 pub mod client;
 pub mod coordinator;

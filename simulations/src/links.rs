@@ -1,8 +1,9 @@
-//! Simulates the transfer of large files over network links. The leader's real `DistributionPlan` chooses the source
-//! for each host ([`crate::coordinator`]).
+//! Simulates the transfer of large files over network links. The leader's real `DistributionPlan`
+//! chooses the source for each host ([`crate::coordinator`]).
 //!
-//! A file arrives in order, in pieces of 1 MiB. A host forwards each piece in units of 64 KiB while still receiving it,
-//! so the next host is one unit behind. Hosts that download from the same machine share its bandwidth evenly.
+//! A file arrives in order, in pieces of 1 MiB. A host forwards each piece in units of 64 KiB while
+//! still receiving it, so the next host is one unit behind. Hosts that download from the same
+//! machine share its bandwidth evenly.
 
 use crate::world::Machine;
 use lote_shared::chunks::ChunkId;
@@ -13,7 +14,8 @@ pub const FILE: ChunkId = ChunkId([7; 32]);
 const PIECE_KBIT: u64 = 8 * 1_049;
 const UNITS_PER_PIECE: u64 = 16;
 
-/// The scheduled arrival of a piece at a host's worker. It is ignored if the token no longer matches the host's download.
+/// The scheduled arrival of a piece at a host's worker. It is ignored if the token no longer
+/// matches the host's download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coming {
     pub at_ms: u64,
@@ -107,7 +109,8 @@ impl Links {
         Some(Coming { at_ms, host, worker: pull.worker, token })
     }
 
-    /// Handles an arrived piece. Returns its source and the transfers that start now; `None` if the download was abandoned.
+    /// Handles an arrived piece. Returns its source and the transfers that start now; `None` if the
+    /// download was abandoned.
     pub fn came(&mut self, now_ms: u64, host: u32, token: u64) -> Option<(Machine, Vec<Coming>)> {
         let pull = self.pulls.get_mut(&host).filter(|pull| pull.due == Some(token))?;
         (pull.due, pull.last_ms) = (None, now_ms);
@@ -145,7 +148,8 @@ impl Links {
         Vec::new()
     }
 
-    /// Returns how long a downloading host has received no data, and whether its source is still alive.
+    /// Returns how long a downloading host has received no data, and whether its source is still
+    /// alive.
     pub fn silence(&self, now_ms: u64, host: u32) -> Option<(u64, bool)> {
         let pull = self.pulls.get(&host).filter(|pull| pull.due.is_none())?;
         Some((now_ms.saturating_sub(pull.last_ms), !self.off.contains(&pull.from)))
@@ -178,8 +182,11 @@ mod tests {
         let seed = Machine::Coordinator(0);
         let mut chain = Links::new(100, 50);
         let coming = [seed, Machine::Host(0), Machine::Host(1)];
-        let coming =
-            coming.into_iter().zip(0..).filter_map(|(from, host)| chain.pull(0, host, 1, from)).collect();
+        let coming = coming
+            .into_iter()
+            .zip(0..)
+            .filter_map(|(from, host)| chain.pull(0, host, 1, from))
+            .collect();
         assert_eq!(run(&mut chain, coming), BTreeMap::from([(0, 4_150), (1, 4_156), (2, 4_162)]));
         let mut star = Links::new(100, 50);
         let coming = (0..3).filter_map(|host| star.pull(0, host, 1, seed)).collect();

@@ -22,7 +22,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// The simulator: the same cores that run a cluster, in a world of virtual time, faults and seeds.
+    /// The simulator: the same cores that run a cluster, in a world of virtual time, faults and
+    /// seeds.
     #[command(subcommand)]
     Sim(sim::Sim),
 }

@@ -1,7 +1,8 @@
 //! The oracle: observes the whole simulation and reports violated invariants.
 //!
-//! Every replica can check the state's own invariants (`coordinator::state::invariants`). The oracle also checks
-//! properties that need a global view: which processes really ran, and which writes were acknowledged.
+//! Every replica can check the state's own invariants (`coordinator::state::invariants`). The
+//! oracle also checks properties that need a global view: which processes really ran, and which
+//! writes were acknowledged.
 
 mod borrowers_give_way;
 mod busy_tasks_stay;
@@ -97,9 +98,20 @@ impl Oracle {
         }
     }
 
-    pub fn born(&mut self, at_ms: u64, host: u32, attempt: AttemptRef, slots: u16, host_slots: u32) {
-        let result =
-            self.live.born(host, attempt, (slots, host_slots), self.restarts.outlives_lease(attempt.task));
+    pub fn born(
+        &mut self,
+        at_ms: u64,
+        host: u32,
+        attempt: AttemptRef,
+        slots: u16,
+        host_slots: u32,
+    ) {
+        let result = self.live.born(
+            host,
+            attempt,
+            (slots, host_slots),
+            self.restarts.outlives_lease(attempt.task),
+        );
         self.note(at_ms, "one_live_attempt_per_task", result);
         let result = self.dependencies.born(attempt.task);
         self.note(at_ms, "dependencies_run_in_order", result);
@@ -112,7 +124,8 @@ impl Oracle {
         self.dependencies.asked(task, on);
     }
 
-    /// Records the end of a process. `exit_code` is `None` if no worker can learn how the process ended.
+    /// Records the end of a process. `exit_code` is `None` if no worker can learn how the process
+    /// ended.
     pub fn died(&mut self, attempt: AttemptRef, exit_code: Option<i32>) {
         self.live.died(attempt);
         self.whole_gangs.died(attempt);
@@ -142,7 +155,8 @@ impl Oracle {
         self.acknowledged.ended(attempt);
     }
 
-    /// Records that the adding of these tasks was acknowledged to a client. `tasks` is the total so far.
+    /// Records that the adding of these tasks was acknowledged to a client. `tasks` is the total so
+    /// far.
     pub fn added(&mut self, ids: impl Iterator<Item = TaskId>, tasks: u64) {
         ids.for_each(|id| self.acknowledged.added(id));
         self.reads.added(tasks);
@@ -159,7 +173,8 @@ impl Oracle {
         self.note(at_ms, "reads_are_linearizable", result);
     }
 
-    /// Checks an entry that a coordinator has applied. Returns whether the entry was applied for the first time.
+    /// Checks an entry that a coordinator has applied. Returns whether the entry was applied for
+    /// the first time.
     pub fn applied(
         &mut self,
         at_ms: u64,
@@ -205,7 +220,8 @@ impl Oracle {
         self.note(at_ms, "no_acknowledged_write_lost", result);
     }
 
-    /// Checks all invariants of the state. Skips a state that is not newer than the last state checked.
+    /// Checks all invariants of the state. Skips a state that is not newer than the last state
+    /// checked.
     pub fn check_state(&mut self, at_ms: u64, index: u64, cluster: &Cluster) {
         if index < self.replicas.newest() {
             return;
@@ -226,7 +242,8 @@ impl Oracle {
         }
     }
 
-    /// Samples the slots that each job owner holds. If `is_end`, also checks that all owners got equal shares.
+    /// Samples the slots that each job owner holds. If `is_end`, also checks that all owners got
+    /// equal shares.
     pub fn check_shares(&mut self, at_ms: u64, cluster: &Cluster, is_end: bool) {
         let result = self.shares.look(at_ms, cluster);
         self.note(at_ms, "people_get_the_same", result);
@@ -236,7 +253,11 @@ impl Oracle {
     }
 
     /// Compares the states of all coordinators. Each state comes with its last applied index.
-    pub fn check_replicas<'a>(&mut self, at_ms: u64, replicas: impl Iterator<Item = (u64, &'a Cluster)>) {
+    pub fn check_replicas<'a>(
+        &mut self,
+        at_ms: u64,
+        replicas: impl Iterator<Item = (u64, &'a Cluster)>,
+    ) {
         let result = replicas_identical_at_same_index::check(replicas);
         self.note(at_ms, "replicas_identical_at_same_index", result);
     }
@@ -247,13 +268,20 @@ impl Oracle {
         self.note(at_ms, "no_acknowledged_write_lost", result);
         let result = targets_are_reached_or_explained::check(cluster);
         self.note(at_ms, "targets_are_reached_or_explained", result);
-        let open = cluster.all_tasks().find(|task| !matches!(task.place, TaskPlace::Completed { .. }));
+        let open =
+            cluster.all_tasks().find(|task| !matches!(task.place, TaskPlace::Completed { .. }));
         if let Some(task) = open {
-            let reason = cluster.explain_task(task.key).map_or_else(String::new, |reason| reason.to_string());
-            let count =
-                cluster.all_tasks().filter(|task| !matches!(task.place, TaskPlace::Completed { .. })).count();
-            let what =
-                format!("{count} tasks are not completed; task {} is {:?}: {reason}", task.key, task.place);
+            let reason = cluster
+                .explain_task(task.key)
+                .map_or_else(String::new, |reason| reason.to_string());
+            let count = cluster
+                .all_tasks()
+                .filter(|task| !matches!(task.place, TaskPlace::Completed { .. }))
+                .count();
+            let what = format!(
+                "{count} tasks are not completed; task {} is {:?}: {reason}",
+                task.key, task.place
+            );
             self.violated(at_ms, "everything_finishes", what);
         } else if let Some(attempt) = self.live.any() {
             self.violated(

@@ -1,5 +1,5 @@
-//! Simulation of consensus between coordinators: the real openraft on the real log, driver, transport and state machine, determined by one
-//! seed.
+//! Simulation of consensus between coordinators: the real openraft on the real log, driver,
+//! transport and state machine, determined by one seed.
 //!
 //! ```text
 //!  clients ──► Engine ─► driver ─► openraft ─► log ─► simulated disk        (one of three or more members,
@@ -7,10 +7,11 @@
 //!                          └── links, streams ── Fabric ── weather ── the other members
 //!  faults (cluster): crashes, freezes, partitions, slow and full disks, wrong clocks, members replaced
 //! ```
-//! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes only as long as its events, and a seed
-//! always gives the same run. The simulator's other tier only models the durable log and leader changes; here they are real. That tier runs
-//! many hosts and their tasks; this one has a single host with its lease ([`tenant`]). [`world`] holds the invariants, and [`bug`] holds
-//! planted bugs that show that the invariants detect faults.
+//! Everything runs on one tokio thread with a paused clock ([`runtime`]), so a simulated hour takes
+//! only as long as its events, and a seed always gives the same run. The simulator's other tier
+//! only models the durable log and leader changes; here they are real. That tier runs many hosts
+//! and their tasks; this one has a single host with its lease ([`tenant`]). [`world`] holds the
+//! invariants, and [`bug`] holds planted bugs that show that the invariants detect faults.
 
 pub mod bug;
 mod client;
@@ -123,7 +124,8 @@ pub fn run(seed: u64) -> Report {
 
 /// Like [`run`], with options.
 pub fn run_with(seed: u64, options: Options) -> Report {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without a thread or a socket");
     // Use a memory file system if possible: syncs on a real disk would take real time.
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());

@@ -116,8 +116,12 @@ impl Report {
     pub fn bottleneck(&self) -> Option<Bottleneck> {
         let end_ms = self.finished_at_ms?;
         let used = self.series.utilisation(end_ms)?;
-        let last_queued =
-            self.series.samples.iter().rev().find(|sample| sample.at_ms <= end_ms && sample.queued > 0);
+        let last_queued = self
+            .series
+            .samples
+            .iter()
+            .rev()
+            .find(|sample| sample.at_ms <= end_ms && sample.queued > 0);
         let tail_ms = end_ms.saturating_sub(last_queued.map_or(0, |sample| sample.at_ms));
         Some(match used {
             _ if tail_ms * 3 > end_ms => Bottleneck::LastTasks { tail_ms },
@@ -133,9 +137,11 @@ impl Report {
 pub enum Bottleneck {
     /// Slots were busy nearly all the time, so more slots would shorten the run.
     Slots { per_mille: u64 },
-    /// The last tasks ran for `tail_ms` after the queue was empty, so only shorter tasks would shorten the run.
+    /// The last tasks ran for `tail_ms` after the queue was empty, so only shorter tasks would
+    /// shorten the run.
     LastTasks { tail_ms: u64 },
-    /// Slots were idle while tasks waited. The cause is task submission, dispatching, the log, or faults.
+    /// Slots were idle while tasks waited. The cause is task submission, dispatching, the log, or
+    /// faults.
     Supply { per_mille: u64 },
 }
 
@@ -144,7 +150,11 @@ impl fmt::Display for Bottleneck {
         let per_cent = |per_mille: &u64| format!("{}.{} %", per_mille / 10, per_mille % 10);
         match self {
             Bottleneck::Slots { per_mille } => {
-                write!(f, "slots: {} of their time was used; more slots would help", per_cent(per_mille))
+                write!(
+                    f,
+                    "slots: {} of their time was used; more slots would help",
+                    per_cent(per_mille)
+                )
             }
             Bottleneck::LastTasks { tail_ms } => {
                 write!(

@@ -1,8 +1,10 @@
-//! Bugs planted on purpose, to show that the checks find such bugs. A run without a planted bug behaves like production.
+//! Bugs planted on purpose, to show that the checks find such bugs. A run without a planted bug
+//! behaves like production.
 //!
-//! Production code does not contain these bugs. The simulator injects them by changing the inputs or outputs of the production state
-//! machines: every replica applies [`misread`] commands, and effects on the leader are dropped or duplicated. Bugs in the log, the
-//! connections and the keeper are single lines in the simulator's own versions of those components.
+//! Production code does not contain these bugs. The simulator injects them by changing the inputs
+//! or outputs of the production state machines: every replica applies [`misread`] commands, and
+//! effects on the leader are dropped or duplicated. Bugs in the log, the connections and the keeper
+//! are single lines in the simulator's own versions of those components.
 
 use lote_coordinator::state::{Action, Cluster, Command};
 use lote_shared::model::{AccountId, AttemptOutcome, PoolKey};
@@ -44,9 +46,11 @@ bugs! { Sabotage:
     SkipFence in "storm",
     /// A report is acknowledged when it arrives, not when it is durable.
     AcknowledgeBeforeDurable in "storm",
-    /// Tasks that a returning host gets between the comparison of its inventory and its new session are never sent to it.
+    /// Tasks that a returning host gets between the comparison of its inventory and its new session
+    /// are never sent to it.
     ReconcileTooEarly in "slow-log",
-    /// A host that says hello counts as silent until it is welcomed, so it may be taken for lost while it joins.
+    /// A host that says hello counts as silent until it is welcomed, so it may be taken for lost
+    /// while it joins.
     LoseWhoJoins in "slow-log",
     /// The keeper lets processes run after the deadline.
     IgnoreDeadline in "storm",
@@ -82,7 +86,8 @@ bugs! { Sabotage:
     ForgetFormulas in "sawtooth",
     /// A host says that its coordination command has returned when it begins.
     CoordinatedTooEarly in "gangs",
-    /// The state forgets tasks that were killed to be queued again, say for others of higher priority.
+    /// The state forgets tasks that were killed to be queued again, say for others of higher
+    /// priority.
     ForgetPreempted in "priorities",
     /// The leader gives free room to any task that fits, as if nothing were reserved.
     TakeWhateverFits in "machines",
@@ -101,11 +106,17 @@ bugs! { Sabotage:
 /// An assignment of the first waiting task that fits on a node of the pool.
 pub fn whatever_fits(cluster: &Cluster, pool: PoolKey) -> Option<(AccountId, Action)> {
     let view = cluster.pool_ready(pool)?;
-    let mut firsts =
-        view.jobs_by_age().filter_map(|job| view.waiting_task(view.tasks(job.job).next()?.1.first()?));
+    let mut firsts = view
+        .jobs_by_age()
+        .filter_map(|job| view.waiting_task(view.tasks(job.job).next()?.1.first()?));
     firsts.find_map(|task| {
-        let node = view.planned_nodes().find(|node| task.claim(node).fit_in(&node.has.minus(&node.taken)))?;
-        Some((view.pool.account, Action::Assign { node: node.record.key, tasks: vec![task.record.key] }))
+        let node = view
+            .planned_nodes()
+            .find(|node| task.claim(node).fit_in(&node.has.minus(&node.taken)))?;
+        Some((
+            view.pool.account,
+            Action::Assign { node: node.record.key, tasks: vec![task.record.key] },
+        ))
     })
 }
 
@@ -120,14 +131,17 @@ pub fn misread(bug: Option<Sabotage>, command: &Command) -> Command {
             tasks.iter_mut().for_each(|task| task.ties.depends_on.ranges.clear());
         }
         (Some(Sabotage::ForgetPreempted), Action::Report { attempts, .. }) => {
-            let was_killed = |end: &AttemptEnd| matches!(end.outcome, AttemptOutcome::Killed { .. });
+            let was_killed =
+                |end: &AttemptEnd| matches!(end.outcome, AttemptOutcome::Killed { .. });
             attempts.retain(|report| !report.end.as_ref().is_some_and(was_killed));
         }
         (Some(Sabotage::WaitForNoHost), Action::LeaseExpired { host }) => {
             command.action = Action::HostLost { host: *host };
         }
         (Some(Sabotage::RunTwice), Action::JobAdd { spec }) => spec.faults.runs_once = false,
-        (Some(Sabotage::SkipConfirmation), Action::JobAdd { spec }) => spec.faults.tries_other_hosts = false,
+        (Some(Sabotage::SkipConfirmation), Action::JobAdd { spec }) => {
+            spec.faults.tries_other_hosts = false
+        }
         _ => {}
     }
     command

@@ -1,4 +1,5 @@
-//! A scenario defines a run's machines, workload, faults and time limit. Scenarios are read from `scenarios/*.toml`.
+//! A scenario defines a run's machines, workload, faults and time limit. Scenarios are read from
+//! `scenarios/*.toml`.
 //!
 //! A scenario is plain data. Two runs of one scenario differ only through their seeds.
 
@@ -104,7 +105,8 @@ pub struct PoolScenario {
     pub nodes: u32,
     pub slots_per_node: u16,
     pub vm_size: String,
-    /// An autoscale formula, evaluated every five minutes. With a formula, `nodes` is the initial size.
+    /// An autoscale formula, evaluated every five minutes. With a formula, `nodes` is the initial
+    /// size.
     #[serde(default)]
     pub formula: Option<String>,
     /// Whether the pool has one node on each host. `nodes` must then be the number of hosts.
@@ -113,7 +115,8 @@ pub struct PoolScenario {
     /// How long a job waits until it is overdue; absent: a day.
     #[serde(default)]
     pub overdue_s: Option<u32>,
-    /// How long the leader waits for a silent host whose tasks outlive the lease; absent: five minutes.
+    /// How long the leader waits for a silent host whose tasks outlive the lease; absent: five
+    /// minutes.
     #[serde(default)]
     pub wait_s: Option<u32>,
     /// The GPUs that each person may hold. Preemptible tasks borrow beyond them.
@@ -200,7 +203,8 @@ impl JobScenario {
 
     /// Returns the resource request of the job's tasks; `None` if they need only slots.
     pub fn demand(&self) -> Option<Demand> {
-        let resources = Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
+        let resources =
+            Resources { cores: self.cores, memory_mib: self.memory_mib, gpus: self.gpus };
         let demand = Demand {
             resources,
             is_exclusive: self.exclusive,
@@ -227,7 +231,8 @@ pub struct FaultsScenario {
     /// How long a host stays down, frozen or cut off.
     pub outage_ms: Between,
     pub coordinator_outage_ms: Between,
-    /// The rate of each kind of fault in the whole cluster, per 1,000 minutes. The faults occur at random times.
+    /// The rate of each kind of fault in the whole cluster, per 1,000 minutes. The faults occur at
+    /// random times.
     pub rates: BTreeMap<Kind, u64>,
     /// Faults at fixed times, such as operator actions or failures of many hosts at once.
     pub planned: Vec<Planned>,
@@ -243,7 +248,8 @@ pub struct Planned {
     pub every_ms: u64,
     #[serde(default = "one")]
     pub times: u32,
-    /// The share of hosts affected, in per mille, chosen at random each time. If absent, one host is affected, in rotation.
+    /// The share of hosts affected, in per mille, chosen at random each time. If absent, one host
+    /// is affected, in rotation.
     pub share: Option<u32>,
     pub outage_ms: Between,
 }
@@ -319,8 +325,9 @@ impl RunTime {
 }
 
 impl Scenario {
-    /// Returns how long a host must go without a lease renewal before a task that may outlive the lease can be restarted. The leader counts
-    /// from the last confirmation by a quorum, which may be one lease length before the renewal.
+    /// Returns how long a host must go without a lease renewal before a task that may outlive the
+    /// lease can be restarted. The leader counts from the last confirmation by a quorum, which may
+    /// be one lease length before the renewal.
     pub fn silence_ms(&self) -> u64 {
         let leases = self.cluster.new_leases.iter().map(|(_, lease_ms)| *lease_ms);
         let wait_ms = PoolRules { wait_s: self.pool.wait_s, ..PoolRules::default() }.wait_ms();
@@ -331,12 +338,15 @@ impl Scenario {
         std::iter::once(&self.job).chain(&self.more_jobs)
     }
 
-    /// Returns the capacity that host `number` reports. It describes the machine only in scenarios whose tasks claim resources.
+    /// Returns the capacity that host `number` reports. It describes the machine only in scenarios
+    /// whose tasks claim resources.
     pub fn capacity(&self, number: u32) -> HostCapacity {
         let has = self.hosts.machine(number);
         let is_claimed = self.pool.machines || self.jobs().any(|job| job.demand().is_some());
-        let mut labels: Vec<_> =
-            is_claimed.then(|| Machine { id: number.to_string(), has }.label()).into_iter().collect();
+        let mut labels: Vec<_> = is_claimed
+            .then(|| Machine { id: number.to_string(), has }.label())
+            .into_iter()
+            .collect();
         labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 100_000, labels }
     }
@@ -358,7 +368,8 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Returns the scenario in which 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator fail.
+    /// Returns the scenario in which 50 nodes finish 10 000 tasks while hosts, workers, connections
+    /// and the coordinator fail.
     pub fn first_light() -> Scenario {
         Scenario::named("first-light").expect("the scenario in the tree is read by a test")
     }
@@ -369,7 +380,8 @@ impl Scenario {
         Scenario::parse(text).ok()
     }
 
-    /// Like [`Scenario::parse`], but overrides single values. Each change is a key and a value, such as `job.tasks` and `5000`.
+    /// Like [`Scenario::parse`], but overrides single values. Each change is a key and a value,
+    /// such as `job.tasks` and `5000`.
     pub fn parse_with(text: &str, changes: &[(String, String)]) -> Result<Scenario, Error> {
         let mut table: toml::Table = toml::from_str(text)?;
         for (path, value) in changes {
@@ -397,14 +409,20 @@ impl Scenario {
         if ![1, 3, 5].contains(&self.cluster.coordinators) {
             return Err(Error::Value { name: "cluster.coordinators", why: "must be 1, 3 or 5" });
         }
-        // Limit the drift: the lease's safety margin only covers clock rates that differ by a tenth.
+        // Limit the drift: the lease's safety margin only covers clock rates that differ by a
+        // tenth.
         if self.cluster.clock_error_ppm > 45_000 {
-            return Err(Error::Value { name: "cluster.clock_error_ppm", why: "must be at most 45000" });
+            return Err(Error::Value {
+                name: "cluster.clock_error_ppm",
+                why: "must be at most 45000",
+            });
         }
         if let Some(Err(_)) = self.pool.formula.as_deref().map(Formula::parse) {
             return Err(Error::Value { name: "pool.formula", why: "must be a formula" });
         }
-        if self.pool.machines && (self.pool.nodes != self.hosts.count || self.pool.formula.is_some()) {
+        if self.pool.machines
+            && (self.pool.nodes != self.hosts.count || self.pool.formula.is_some())
+        {
             return Err(Error::Value {
                 name: "pool.machines",
                 why: "needs as many nodes as hosts, and no formula",
@@ -421,18 +439,25 @@ impl Scenario {
                 });
             }
             if !(1..=self.pool.slots_per_node).contains(&job.slots) {
-                return Err(Error::Value { name: "job.slots", why: "must fit on a node, and not be 0" });
+                return Err(Error::Value {
+                    name: "job.slots",
+                    why: "must fit on a node, and not be 0",
+                });
             }
             if job.instances > 0
                 && ((self.pool.slots_per_node > 1 && !self.pool.machines) || job.depends_on > 0)
             {
                 return Err(Error::Value {
                     name: "job.instances",
-                    why: "needs a pool of machines or nodes of one slot, and tasks that depend on none",
+                    why: "needs a pool of machines or nodes of one slot, and tasks that depend on \
+                          none",
                 });
             }
             if job.hanging > 0 && job.wall_clock_ms == 0 {
-                return Err(Error::Value { name: "job.wall_clock_ms", why: "must end tasks that hang" });
+                return Err(Error::Value {
+                    name: "job.wall_clock_ms",
+                    why: "must end tasks that hang",
+                });
             }
         }
         for planned in &self.faults.planned {
@@ -498,13 +523,21 @@ mod tests {
     #[test]
     fn single_values_can_be_changed() {
         let text = include_str!("../scenarios/quiet.toml");
-        let change =
-            |path: &str, value: &str| Scenario::parse_with(text, &[(path.to_owned(), value.to_owned())]);
+        let change = |path: &str, value: &str| {
+            Scenario::parse_with(text, &[(path.to_owned(), value.to_owned())])
+        };
         assert_eq!(change("job.tasks", "7").unwrap().job.tasks, 7);
-        assert_eq!(change("job.run_time_ms", "{ fixed = 9 }").unwrap().job.run_time_ms, RunTime::Fixed(9));
-        for (path, value) in
-            [("jobs.tasks", "7"), ("tasks", "7"), ("job.tusks", "7"), ("job.tasks", "-1"), ("job.tasks", "[")]
-        {
+        assert_eq!(
+            change("job.run_time_ms", "{ fixed = 9 }").unwrap().job.run_time_ms,
+            RunTime::Fixed(9)
+        );
+        for (path, value) in [
+            ("jobs.tasks", "7"),
+            ("tasks", "7"),
+            ("job.tusks", "7"),
+            ("job.tasks", "-1"),
+            ("job.tasks", "["),
+        ] {
             assert!(change(path, value).is_err(), "{path} = {value}");
         }
     }
@@ -523,7 +556,8 @@ mod tests {
         ] {
             let changed = text.replace(from, to);
             assert_ne!(text, changed, "{from}");
-            let error = format!("{:#}", anyhow::Error::from(Scenario::parse(&changed).unwrap_err()));
+            let error =
+                format!("{:#}", anyhow::Error::from(Scenario::parse(&changed).unwrap_err()));
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -1,7 +1,8 @@
 //! Time series of a run: the numbers behind the charts of a report.
 //!
-//! Samples are taken at equal steps of virtual time. When there are [`SAMPLES_MAX`] of them, every second sample is dropped and the step
-//! doubles. Sampling changes nothing and is not part of the trace.
+//! Samples are taken at equal steps of virtual time. When there are [`SAMPLES_MAX`] of them, every
+//! second sample is dropped and the step doubles. Sampling changes nothing and is not part of the
+//! trace.
 
 use crate::numbered::of_number;
 use lote_coordinator::state::Cluster;
@@ -19,7 +20,8 @@ const FIRST_STEP_MS: u64 = 100;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Sample {
     pub at_ms: u64,
-    /// The total slots of nodes that accept tasks, according to the leader; 0 while there is no leader.
+    /// The total slots of nodes that accept tasks, according to the leader; 0 while there is no
+    /// leader.
     pub slots: u64,
     /// Processes that really run, on all hosts.
     pub processes: u64,
@@ -93,7 +95,8 @@ impl Default for Series {
 impl Series {
     /// Takes a sample; returns when the next one is due.
     pub fn sample(&mut self, at_ms: u64, cluster: Option<&Cluster>, processes: u64) -> u64 {
-        let mut sample = Sample { at_ms, processes, has_leader: cluster.is_some(), ..Sample::default() };
+        let mut sample =
+            Sample { at_ms, processes, has_leader: cluster.is_some(), ..Sample::default() };
         sample.bytes = self.link_bytes.iter().flatten().sum();
         if let Some(cluster) = cluster {
             for job in cluster.all_jobs() {
@@ -103,8 +106,9 @@ impl Series {
             for pool in cluster.all_pools() {
                 if pool.spec.follows_machines {
                     // Tasks differ in size, so estimate the slots from the current mean task size.
-                    let machines =
-                        cluster.nodes_of(pool.key, None).filter_map(|node| cluster.machine_of(node.host));
+                    let machines = cluster
+                        .nodes_of(pool.key, None)
+                        .filter_map(|node| cluster.machine_of(node.host));
                     let (cores, free) = machines.fold((0, 0), |(cores, all_free), (has, free)| {
                         (cores + has.cores, all_free + free.cores)
                     });
@@ -121,7 +125,8 @@ impl Series {
                     (false, NodeState::Running),
                 ]
                 .map(|(dedicated, state)| u64::from(counts.of(dedicated, state)));
-                sample.slots += ready.iter().sum::<u64>() * u64::from(pool.spec.task_slots_per_node);
+                sample.slots +=
+                    ready.iter().sum::<u64>() * u64::from(pool.spec.task_slots_per_node);
             }
         }
         if self.samples.len() == SAMPLES_MAX {
@@ -152,9 +157,12 @@ impl Series {
                      at: Option<lote_shared::model::Timestamp>| {
             at.map(|at| at.0.saturating_sub(task.created.0))
         };
-        self.waited =
-            Percentiles::of(cluster.all_tasks().filter_map(|task| since(task, task.started)).collect());
-        self.took = Percentiles::of(cluster.all_tasks().filter_map(|task| since(task, task.ended)).collect());
+        self.waited = Percentiles::of(
+            cluster.all_tasks().filter_map(|task| since(task, task.started)).collect(),
+        );
+        self.took = Percentiles::of(
+            cluster.all_tasks().filter_map(|task| since(task, task.ended)).collect(),
+        );
     }
 
     /// Counts how often the number of slots rose from below a quarter to above half of its maximum.
@@ -201,7 +209,11 @@ mod tests {
         while at_ms < 10_000_000 {
             at_ms = series.sample(at_ms, None, 0);
         }
-        assert!((SAMPLES_MAX / 2..=SAMPLES_MAX).contains(&series.samples.len()), "{}", series.samples.len());
+        assert!(
+            (SAMPLES_MAX / 2..=SAMPLES_MAX).contains(&series.samples.len()),
+            "{}",
+            series.samples.len()
+        );
         assert_eq!(series.samples[0].at_ms, 0);
         assert!(series.samples.windows(2).all(|pair| pair[0].at_ms < pair[1].at_ms));
         assert!(series.samples.last().is_some_and(|last| last.at_ms > 9_900_000));

@@ -1,4 +1,5 @@
-//! One simulation run: its hosts, coordinators and clients, the events between them, and the event loop.
+//! One simulation run: its hosts, coordinators and clients, the events between them, and the event
+//! loop.
 
 use crate::Options;
 use crate::client::{self, Clients};
@@ -12,8 +13,8 @@ use crate::sabotage::Sabotage;
 use crate::scenario::Scenario;
 use crate::series::Series;
 use crate::world::{
-    Arrival, Due, Machine, Network, NetworkSettings, Notice, Queue, Random, SessionId, Side, Source, Stream,
-    Trace, Way,
+    Arrival, Due, Machine, Network, NetworkSettings, Notice, Queue, Random, SessionId, Side,
+    Source, Stream, Trace, Way,
 };
 use lote_coordinator::state::Cluster;
 use lote_shared::model::Timestamp;
@@ -221,16 +222,29 @@ impl Simulation {
             world.queue.at(at_ms, Event::Fault(fault));
         }
         let clients = Clients::new(scenario);
-        Simulation { world, coordinators, hosts, clients, finished_at_ms: None, seen_entries: 0, until_ms }
+        Simulation {
+            world,
+            coordinators,
+            hosts,
+            clients,
+            finished_at_ms: None,
+            seen_entries: 0,
+            until_ms,
+        }
     }
 
-    /// Runs until everything has finished, a violation occurs, or the deadline for finishing passes.
+    /// Runs until everything has finished, a violation occurs, or the deadline for finishing
+    /// passes.
     pub fn run(mut self, seed: u64) -> Report {
         while self.world.oracle.is_content() && !self.is_over() && !self.is_cut_short() {
             let Some((_, event)) = self.world.queue.pop() else { break };
             self.step(event);
             if self.world.trace.events() > EVENTS_MAX {
-                self.world.oracle.violated(self.world.now_ms(), "runs_end", "too many events".to_owned());
+                self.world.oracle.violated(
+                    self.world.now_ms(),
+                    "runs_end",
+                    "too many events".to_owned(),
+                );
             }
         }
         let cut_short = self.is_cut_short();
@@ -242,9 +256,11 @@ impl Simulation {
             self.world.series.conclude(cluster);
         }
         let hash = self.world.trace.hash();
-        let retries = |cluster: &Cluster| cluster.all_tasks().map(|task| u64::from(task.retry_count)).sum();
+        let retries =
+            |cluster: &Cluster| cluster.all_tasks().map(|task| u64::from(task.retry_count)).sum();
         self.world.counts.retries = newest.map_or(0, retries);
-        self.world.counts.tasks_packed = newest.map_or(0, |cluster| cluster.packed_tasks_count() as u64);
+        self.world.counts.tasks_packed =
+            newest.map_or(0, |cluster| cluster.packed_tasks_count() as u64);
         let tasks = newest.map_or(0, |cluster| cluster.all_tasks_count() as u64);
         let World { scenario, queue, trace, oracle, counts, series, .. } = self.world;
         Report {
@@ -263,8 +279,9 @@ impl Simulation {
         }
     }
 
-    /// Whether the run is over. Either `settle_ms` has passed since the last fault and the last add, or all tasks are done, the cluster has
-    /// had time to become quiet, and it has a leader. (Faults may continue after the tasks are done, and may just have hit the leader.)
+    /// Whether the run is over. Either `settle_ms` has passed since the last fault and the last
+    /// add, or all tasks are done, the cluster has had time to become quiet, and it has a leader.
+    /// (Faults may continue after the tasks are done, and may just have hit the leader.)
     fn is_over(&self) -> bool {
         let now_ms = self.world.now_ms();
         let quiet_ms = 4 * self.world.scenario.cluster.lease_ms;
@@ -310,7 +327,9 @@ impl Simulation {
                 }
             }
             Event::Mail { to, mail } => match coordinators.get_mut(to as usize) {
-                Some(coordinator) if coordinator.is_still() => coordinator.hold(Event::Mail { to, mail }),
+                Some(coordinator) if coordinator.is_still() => {
+                    coordinator.hold(Event::Mail { to, mail })
+                }
                 Some(coordinator) => coordinator.on_mail(world, *mail),
                 None => {}
             },
@@ -371,7 +390,11 @@ impl Simulation {
                 world.note(source, packet.kind(), bytes, || format!("{packet:?}"));
             });
             if let Err(error) = noted {
-                world.oracle.violated(world.queue.now_ms(), "messages_are_bounded", error.to_string());
+                world.oracle.violated(
+                    world.queue.now_ms(),
+                    "messages_are_bounded",
+                    error.to_string(),
+                );
             }
             match to {
                 Side::Coordinator => coordinator.on_packet(world, session, packet),
@@ -387,13 +410,19 @@ impl Simulation {
         let Some(coordinator) = self.coordinators.get_mut(coordinator as usize) else { return };
         match notice.to {
             Side::Host if host.is_still() => return host.hold(Event::Notice(notice)),
-            Side::Coordinator if coordinator.is_still() => return coordinator.hold(Event::Notice(notice)),
+            Side::Coordinator if coordinator.is_still() => {
+                return coordinator.hold(Event::Notice(notice));
+            }
             _ => {}
         }
         if !world.network.noticed(notice) {
             return;
         }
-        let source = if notice.to == Side::Host { Source::Host(host.number()) } else { coordinator.source() };
+        let source = if notice.to == Side::Host {
+            Source::Host(host.number())
+        } else {
+            coordinator.source()
+        };
         world.note(source, "session-over", &notice.session.0.to_le_bytes(), String::new);
         match notice.to {
             Side::Host => host.session_over(world, notice.session),
@@ -425,18 +454,25 @@ impl Simulation {
         self.check();
         let now_ms = self.world.now_ms();
         if self.coordinators.iter().all(|one| one.reign().is_none()) {
-            return self.world.oracle.violated(now_ms, "everything_finishes", "nobody leads".to_owned());
+            return self.world.oracle.violated(
+                now_ms,
+                "everything_finishes",
+                "nobody leads".to_owned(),
+            );
         }
         let Some((index, cluster)) = newest(&self.world.book, &self.coordinators) else { return };
-        let replicas = self.coordinators.iter().filter_map(Coordinator::replica).chain([(index, cluster)]);
+        let replicas =
+            self.coordinators.iter().filter_map(Coordinator::replica).chain([(index, cluster)]);
         self.world.oracle.check_replicas(now_ms, replicas);
         self.clients.check(&mut self.world.oracle, now_ms);
         self.world.oracle.check_end(now_ms, cluster);
         let sent = self.world.counts.mib_from_coordinators;
         let most = self.world.scenario.checks.sent_mib_max;
         if most.is_some_and(|most| sent > most) {
-            let what =
-                format!("coordinators sent {sent} MiB of a file of {} MiB", self.world.scenario.file_mib());
+            let what = format!(
+                "coordinators sent {sent} MiB of a file of {} MiB",
+                self.world.scenario.file_mib()
+            );
             self.world.oracle.violated(now_ms, "hosts_pass_files_on", what);
         }
         if now_ms < self.world.scenario.checks.same_shares_until_ms {
@@ -510,7 +546,9 @@ impl Packet {
                     LeaderMessage::Trust(_) => "trust",
                     LeaderMessage::RebootMachine(_) => "reboot-machine",
                     LeaderMessage::Forget { .. } => "forget",
-                    LeaderMessage::JobsEnded { .. } | LeaderMessage::SlurmJobsEnded { .. } => "jobs-ended",
+                    LeaderMessage::JobsEnded { .. } | LeaderMessage::SlurmJobsEnded { .. } => {
+                        "jobs-ended"
+                    }
                     LeaderMessage::Reboot { .. } => "reboot",
                 },
                 frame => kind_of(frame),

@@ -10,11 +10,13 @@ use std::cmp::Reverse;
 /// How many times a flapping host is cut off.
 const FLAPS: u64 = 8;
 
-/// Returns the network paths, in both directions, between the machines in `inside` and all other machines.
+/// Returns the network paths, in both directions, between the machines in `inside` and all other
+/// machines.
 fn around(world: &World, inside: &[Machine]) -> Vec<Way> {
     let hosts = (0..world.scenario.hosts.count).map(Machine::Host);
     let coordinators = (0..world.scenario.cluster.coordinators).map(Machine::Coordinator);
-    let outside: Vec<Machine> = hosts.chain(coordinators).filter(|one| !inside.contains(one)).collect();
+    let outside: Vec<Machine> =
+        hosts.chain(coordinators).filter(|one| !inside.contains(one)).collect();
     // Omit paths between two hosts, which exchange no messages.
     let talk = |one: Machine, other: Machine| {
         matches!(one, Machine::Coordinator(_)) || matches!(other, Machine::Coordinator(_))
@@ -31,10 +33,17 @@ impl Simulation {
         let world = &mut self.world;
         let Fault { kind, host: number, outage_ms } = fault;
         let payload = [u64::from(number).to_le_bytes(), outage_ms.to_le_bytes()].concat();
-        world.note(Source::World, kind.name(), &payload, || format!("host {number} for {outage_ms} ms"));
+        world.note(Source::World, kind.name(), &payload, || {
+            format!("host {number} for {outage_ms} ms")
+        });
         let Some(host) = self.hosts.get_mut(number as usize) else { return };
         world.counts.faults += 1;
-        world.series.mark(Mark { at_ms: world.queue.now_ms(), kind: kind.name(), host: number, outage_ms });
+        world.series.mark(Mark {
+            at_ms: world.queue.now_ms(),
+            kind: kind.name(),
+            host: number,
+            outage_ms,
+        });
         let machine = Machine::Host(number);
         match kind {
             Kind::HostCrash => host.crash(world, Some(outage_ms)),
@@ -47,8 +56,9 @@ impl Simulation {
             Kind::Partition => world.cut(around(world, &[machine]), outage_ms),
             Kind::OneWay => {
                 let is_deaf = world.chance.coin();
-                let ways =
-                    around(world, &[machine]).into_iter().filter(|(_, to)| (*to == machine) == is_deaf);
+                let ways = around(world, &[machine])
+                    .into_iter()
+                    .filter(|(_, to)| (*to == machine) == is_deaf);
                 world.cut(ways.collect(), outage_ms);
             }
             Kind::Flapping => {
@@ -59,7 +69,9 @@ impl Simulation {
                 }
             }
             Kind::GroupRestart => {
-                self.coordinators.iter_mut().for_each(|coordinator| coordinator.restart_groups(world));
+                self.coordinators
+                    .iter_mut()
+                    .for_each(|coordinator| coordinator.restart_groups(world));
             }
             Kind::NodeReboot => {
                 if let Some(leader) = leader(&mut self.coordinators) {
@@ -75,15 +87,18 @@ impl Simulation {
             }
             Kind::CoordinatorPartition => {
                 let one = Machine::Coordinator(number % world.scenario.cluster.coordinators);
-                let is_of_coordinators = |machine: &Machine| matches!(machine, Machine::Coordinator(_));
+                let is_of_coordinators =
+                    |machine: &Machine| matches!(machine, Machine::Coordinator(_));
                 let ways = around(world, &[one]).into_iter();
-                let ways = ways.filter(|(from, to)| is_of_coordinators(from) && is_of_coordinators(to));
+                let ways =
+                    ways.filter(|(from, to)| is_of_coordinators(from) && is_of_coordinators(to));
                 world.cut(ways.collect(), outage_ms);
             }
             Kind::Island => {
                 let Some(leader) = leader(&mut self.coordinators) else { return };
                 let hosts = world.scenario.hosts.count;
-                let with = (0..hosts.div_ceil(3)).map(|next| Machine::Host((number + next) % hosts));
+                let with =
+                    (0..hosts.div_ceil(3)).map(|next| Machine::Host((number + next) % hosts));
                 let inside: Vec<Machine> = with.chain([leader.machine()]).collect();
                 world.counts.islands += 1;
                 world.cut(around(world, &inside), outage_ms);
@@ -120,8 +135,9 @@ impl Simulation {
         }
     }
 
-    /// Wipes a coordinator's disk, unless it is the only coordinator or another coordinator is still recovering from a
-    /// lost disk. In these cases committed entries would be lost, which no cluster survives.
+    /// Wipes a coordinator's disk, unless it is the only coordinator or another coordinator is
+    /// still recovering from a lost disk. In these cases committed entries would be lost, which no
+    /// cluster survives.
     fn lose_disk(&mut self, number: u32, outage_ms: u64) {
         let is_whole = self.coordinators.iter().all(|one| one.is_up() && one.votes());
         if self.coordinators.len() < 3 || !is_whole {

@@ -1,6 +1,8 @@
-//! The workload: the requests that create a pool, jobs and their tasks, in the order in which they are sent.
+//! The workload: the requests that create a pool, jobs and their tasks, in the order in which they
+//! are sent.
 //!
-//! Task ids are integers, so that tasks can depend on ranges of others. The ids of job n (from 1) start at n × 10 000 000.
+//! Task ids are integers, so that tasks can depend on ranges of others. The ids of job n (from 1)
+//! start at n × 10 000 000.
 
 use crate::scenario::{JobScenario, Scenario};
 use crate::world::{Random, Stream};
@@ -10,8 +12,9 @@ use lote_coordinator::state::people::OWNER;
 use lote_coordinator::state::people::recent::TurnRules;
 use lote_coordinator::state::{Action, keys, version};
 use lote_shared::model::{
-    AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, JobConstraints, JobId, Others,
-    PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints, TaskId, TaskIdRange, TaskTies,
+    AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, JobConstraints, JobId,
+    Others, PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints, TaskId,
+    TaskIdRange, TaskTies,
 };
 use lote_shared::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::ops::Range;
@@ -59,19 +62,24 @@ pub fn steps(scenario: &Scenario) -> impl Iterator<Item = Step> + use<> {
     let first = [
         // Start at the newest cluster version, like a cluster created by this build.
         at_once(keys::CLUSTER, Action::VersionRaise { to: version::NEWEST, witnesses: Vec::new() }),
-        at_once(keys::CLUSTER, Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] }),
+        at_once(
+            keys::CLUSTER,
+            Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] },
+        ),
         at_once(ACCOUNT, Action::PoolAdd { spec: Box::new(spec) }),
     ];
     let jobs: Vec<JobScenario> = scenario.jobs().cloned().collect();
     let half_life_hours = scenario.cluster.half_life_hours;
     let rules = TurnRules { half_life_hours, ..TurnRules::default() };
     let rules = (half_life_hours > 0).then(|| at_once(ACCOUNT, Action::TurnsSet { rules }));
-    let limit = scenario
-        .pool
-        .gpus_each
-        .map(|each| at_once(ACCOUNT, Action::LimitEach { name: "gpus".to_owned(), each: Some(each) }));
-    let set_lease =
-        |(from_ms, lease_ms)| Step { from_ms, account: keys::CLUSTER, action: Action::LeaseSet { lease_ms } };
+    let limit = scenario.pool.gpus_each.map(|each| {
+        at_once(ACCOUNT, Action::LimitEach { name: "gpus".to_owned(), each: Some(each) })
+    });
+    let set_lease = |(from_ms, lease_ms)| Step {
+        from_ms,
+        account: keys::CLUSTER,
+        action: Action::LeaseSet { lease_ms },
+    };
     let new_leases = scenario.cluster.new_leases.clone().into_iter().map(set_lease);
     first
         .into_iter()
@@ -114,9 +122,17 @@ fn job_steps(job: JobScenario, number: u32, pool: &PoolId) -> impl Iterator<Item
     std::iter::once(step(Action::JobAdd { spec: Box::new(spec) })).chain(adds)
 }
 
-fn add_tasks(job: &JobScenario, id: &JobId, first: u32, call: Range<u32>, chance: &mut Stream) -> Action {
-    let add =
-        |task| TaskAdd { slots: chance.between(1, job.slots.into()) as u16, ..task_add(job, first + task) };
+fn add_tasks(
+    job: &JobScenario,
+    id: &JobId,
+    first: u32,
+    call: Range<u32>,
+    chance: &mut Stream,
+) -> Action {
+    let add = |task| TaskAdd {
+        slots: chance.between(1, job.slots.into()) as u16,
+        ..task_add(job, first + task)
+    };
     let mut tasks: Vec<TaskAdd> = call.clone().map(add).collect();
     if job.instances == 0 && job.depends_on > 0 {
         for (add, task) in tasks.iter_mut().zip(call) {
@@ -134,9 +150,11 @@ fn gang(instances: u16) -> Box<MultiInstance> {
     })
 }
 
-/// Makes a task depend on a range of recent tasks and on one earlier task by id. Any outcome of those tasks satisfies the dependency.
+/// Makes a task depend on a range of recent tasks and on one earlier task by id. Any outcome of
+/// those tasks satisfies the dependency.
 fn ties(job: &JobScenario, first: u32, task: u32, chance: &mut Stream) -> TaskTies {
-    let satisfies = ExitOptions { dependency: Some(DependencyAction::Satisfy), ..ExitOptions::default() };
+    let satisfies =
+        ExitOptions { dependency: Some(DependencyAction::Satisfy), ..ExitOptions::default() };
     let exit_conditions = Some(ExitConditions {
         pre_processing_error: Some(satisfies),
         file_upload_error: Some(satisfies),
@@ -170,7 +188,15 @@ fn task_add(job: &JobScenario, number: u32) -> TaskAdd {
         ..TaskSpec::new(task_id(number), "simulated".to_owned())
     };
     let wall_clock_ms = i64::try_from(job.wall_clock_ms).unwrap_or(i64::MAX);
-    let max_wall_clock = if wall_clock_ms == 0 { Span::UNLIMITED } else { Span::from_ms(wall_clock_ms) };
+    let max_wall_clock =
+        if wall_clock_ms == 0 { Span::UNLIMITED } else { Span::from_ms(wall_clock_ms) };
     let retention = TaskConstraints::DEFAULT_RETENTION;
-    TaskAdd { spec, slots: 1, max_wall_clock, retention, max_retry_count: None, ties: TaskTies::default() }
+    TaskAdd {
+        spec,
+        slots: 1,
+        max_wall_clock,
+        retention,
+        max_retry_count: None,
+        ties: TaskTies::default(),
+    }
 }

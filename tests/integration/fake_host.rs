@@ -1,13 +1,14 @@
-//! A host that speaks the real session protocol over the real network but simulates its processes. A task with the command `forever` never
-//! ends, a task with the command `gap` ends when [`FakeHost::end_gap_tasks`] is called, and any other task ends at once with exit code 0.
+//! A host that speaks the real session protocol over the real network but simulates its processes.
+//! A task with the command `forever` never ends, a task with the command `gap` ends when
+//! [`FakeHost::end_gap_tasks`] is called, and any other task ends at once with exit code 0.
 
 use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
 use lote_shared::network::{
     Config, Identity, Multiaddr, Network, PeerId, Protocol, ReceiveHalf, Role, SendHalf,
 };
 use lote_shared::protocol::host::{
-    Answer, AttemptEnd, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect,
-    NodePhase, PROTOCOL, PROTOCOL_LABEL, Welcome,
+    Answer, AttemptEnd, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage,
+    LeaderRedirect, NodePhase, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
 use lote_shared::protocol::members::{self, Member};
 use lote_shared::protocol::session::{Limits, Session};
@@ -62,7 +63,8 @@ impl FakeHost {
         FakeHost::with_boot(identity, 1, vec![(leader, addresses)]).await
     }
 
-    /// Starts a host with this boot id. A different `boot` id represents another machine, or the same machine after a reboot.
+    /// Starts a host with this boot id. A different `boot` id represents another machine, or the
+    /// same machine after a reboot.
     pub async fn with_boot(
         identity: Identity,
         boot: u64,
@@ -70,7 +72,8 @@ impl FakeHost {
     ) -> FakeHost {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(identity, listen)).await.unwrap();
-        network.set_allowed(coordinators.iter().map(|(peer, _)| (*peer, Role::Coordinator)).collect());
+        network
+            .set_allowed(coordinators.iter().map(|(peer, _)| (*peer, Role::Coordinator)).collect());
         for (peer, addresses) in &coordinators {
             for address in addresses {
                 network.add_address(*peer, address.clone());
@@ -145,7 +148,12 @@ async fn serve(network: Network, mut coordinators: Vec<PeerId>, boot: BootId, sh
 }
 
 /// Runs one session with `peer`. Returns the redirect if `peer` is not the leader.
-async fn join(network: &Network, peer: PeerId, boot: BootId, shared: &Shared) -> Option<LeaderRedirect> {
+async fn join(
+    network: &Network,
+    peer: PeerId,
+    boot: BootId,
+    shared: &Shared,
+) -> Option<LeaderRedirect> {
     let mut stream = network.open(peer, Protocol::Session).await.ok()?;
     let mut session = Session::<HostMessage>::new(Limits::default());
     stream.send(&session.offer()).await.ok()?;
@@ -155,7 +163,10 @@ async fn join(network: &Network, peer: PeerId, boot: BootId, shared: &Shared) ->
             let known = members::read(&directions.coordinators);
             network.set_allowed(known.iter().map(|member| (member.peer, member.role)).collect());
             for member in known {
-                member.addresses.into_iter().for_each(|address| network.add_address(member.peer, address));
+                member
+                    .addresses
+                    .into_iter()
+                    .for_each(|address| network.add_address(member.peer, address));
             }
             shared.seen.lock().redirects.push(directions.clone());
             return Some(directions);
@@ -244,16 +255,23 @@ impl FakeSession<'_> {
     }
 
     async fn ready(&mut self, node: NodeKey) {
-        self.say(HostMessage::Node { node, phase: NodePhase::Ready, start_task: None, errors: Vec::new() })
-            .await;
+        self.say(HostMessage::Node {
+            node,
+            phase: NodePhase::Ready,
+            start_task: None,
+            errors: Vec::new(),
+        })
+        .await;
         self.say(HostMessage::Ask { node, slots: ASK }).await;
     }
 
-    /// Reports the ended `gap` tasks, including those that ended between sessions. Each end is sent once, acknowledged or not.
+    /// Reports the ended `gap` tasks, including those that ended between sessions. Each end is sent
+    /// once, acknowledged or not.
     async fn report_ended(&mut self) {
         let ended: Vec<_> = self.shared.ended.lock().iter().copied().collect();
         for (node, attempt) in ended {
-            let reports = vec![AttemptReport { attempt, started: Some(self.now), end: Some(self.exited()) }];
+            let reports =
+                vec![AttemptReport { attempt, started: Some(self.now), end: Some(self.exited()) }];
             self.say(HostMessage::Report { node, attempts: reports }).await;
             self.shared.ended.lock().remove(&(node, attempt));
             self.shared.held.lock().remove(&(node, attempt));
@@ -281,7 +299,11 @@ impl FakeSession<'_> {
                         self.shared.held.lock().insert((node, launch.attempt), kind);
                     }
                     let end = kind.is_none().then(|| self.exited());
-                    attempts.push(AttemptReport { attempt: launch.attempt, started: Some(self.now), end });
+                    attempts.push(AttemptReport {
+                        attempt: launch.attempt,
+                        started: Some(self.now),
+                        end,
+                    });
                 }
                 self.say(HostMessage::Report { node, attempts }).await;
             }

@@ -1,5 +1,6 @@
-//! Tests how the parts above the log react to leadership changes: the leader's actor tree, sessions, and redirects of hosts. Real
-//! coordinators and hosts talk over loopback; the test decides which coordinator leads, and the processes are simulated.
+//! Tests how the parts above the log react to leadership changes: the leader's actor tree,
+//! sessions, and redirects of hosts. Real coordinators and hosts talk over loopback; the test
+//! decides which coordinator leads, and the processes are simulated.
 
 use crate::fake_host::FakeHost;
 use futures::TryStreamExt;
@@ -84,13 +85,13 @@ async fn serve_files(mut incoming: Incoming) {
             let Ok(Some(request)) = stream.receive::<Request>().await else { return };
             let content = content();
             let length = content.len() as u64;
-            let properties = Properties { directory: false, length, modified: Timestamp(5), mode: 0o100_644 };
+            let properties =
+                Properties { directory: false, length, modified: Timestamp(5), mode: 0o100_644 };
             match request.operation {
                 Operation::Read { .. } => {
                     stream.send(&Response::Content { properties, start: 0, length }).await.unwrap();
                     // For the path `short`, send only the first half.
-                    let is_short =
-                        matches!(&request.operation, Operation::Read { path, .. } if path == "short");
+                    let is_short = matches!(&request.operation, Operation::Read { path, .. } if path == "short");
                     let end = if is_short { content.len() / 2 } else { content.len() };
                     if stream.write_all(&content[..end]).await.is_err() || is_short {
                         return;
@@ -126,9 +127,11 @@ impl World {
         let folder = tempfile::tempdir().unwrap();
         let (sender, receiver) = watch::channel(leadership);
         let seams = TestOverrides { leadership: Some(receiver), directory };
-        let config = CoordinatorConfig { lease_ms, ..config(&folder.path().join("coordinator"), worker) };
+        let config =
+            CoordinatorConfig { lease_ms, ..config(&folder.path().join("coordinator"), worker) };
         let coordinator = Coordinator::start_with(config, seams).await.unwrap();
-        let account = coordinator.engine().read(|cluster| cluster.account_by_name("lote").unwrap().0);
+        let account =
+            coordinator.engine().read(|cluster| cluster.account_by_name("lote").unwrap().0);
         World { coordinator, leadership: sender, account, _folder: folder }
     }
 
@@ -186,7 +189,8 @@ fn a_change_of_leaders_costs_sessions_and_no_work() {
         assert_eq!(world.coordinator.inspect().await.len(), 0, "the tree is gone");
         let directions = host.redirects().pop().unwrap();
         assert_eq!((directions.term, directions.leader), (2, None));
-        // While the coordinator does not lead, one task ends and another is added. The coordinator still serves clients.
+        // While the coordinator does not lead, one task ends and another is added. The coordinator
+        // still serves clients.
         host.end_gap_tasks();
         world.add_task("queued").await;
         let asked = host.redirects().len();
@@ -198,7 +202,11 @@ fn a_change_of_leaders_costs_sessions_and_no_work() {
         for task in ["gap", "queued"] {
             world.reaches(task, TaskState::Completed).await;
         }
-        assert_eq!(world.task("gap"), Some((TaskState::Completed, 1)), "the result of the gap counts");
+        assert_eq!(
+            world.task("gap"),
+            Some((TaskState::Completed, 1)),
+            "the result of the gap counts"
+        );
         assert_eq!(world.task("forever"), Some((TaskState::Running, 1)));
         assert_eq!(host.sessions(), 2);
         assert_eq!(host.kills(), 0);
@@ -218,7 +226,8 @@ fn a_term_that_was_missed_ends_the_tree_all_the_same() {
         world.add_pool().await;
         world.add_task("forever").await;
         world.reaches("forever", TaskState::Running).await;
-        // A watch channel shows only the newest value, so the coordinator never sees the terms in between.
+        // A watch channel shows only the newest value, so the coordinator never sees the terms in
+        // between.
         world.leadership.send(leads(5)).unwrap();
         until("the host has a session in the new term", async || host.sessions() == 2).await;
         world.add_task("after").await;
@@ -234,7 +243,8 @@ fn a_host_finds_the_leader_through_a_coordinator_that_is_not() {
     run(async {
         let identity = Identity::ephemeral();
         let leader = World::start(identity.peer(), leads(7), None).await;
-        let other = World::start(identity.peer(), follows(7, Some(&leader.coordinator)), None).await;
+        let other =
+            World::start(identity.peer(), follows(7, Some(&leader.coordinator)), None).await;
         let way = (other.coordinator.peer(), other.coordinator.p2p_addresses());
         let host = FakeHost::with_boot(identity, 1, vec![way]).await;
         leader.add_pool().await;
@@ -243,7 +253,12 @@ fn a_host_finds_the_leader_through_a_coordinator_that_is_not() {
         let directions = host.redirects();
         assert_eq!(directions.len(), 1);
         assert_eq!(directions[0].leader, Some(leader.coordinator.peer().to_string()));
-        assert!(directions[0].coordinators.iter().any(|c| c.peer == other.coordinator.peer().to_string()));
+        assert!(
+            directions[0]
+                .coordinators
+                .iter()
+                .any(|c| c.peer == other.coordinator.peer().to_string())
+        );
         assert_eq!(other.coordinator.inspect().await.len(), 0);
         leader.coordinator.shutdown().await;
         other.coordinator.shutdown().await;
@@ -266,8 +281,10 @@ fn members_are_told_to_hosts_when_they_change() {
         assert_eq!(host.sessions(), 1);
         // A host that is removed from the member list loses its session.
         publisher.publish(vec![both[1].clone()]);
-        until("the host is cut off", async || !world.coordinator.has_session(host.network.peer()).await)
-            .await;
+        until("the host is cut off", async || {
+            !world.coordinator.has_session(host.network.peer()).await
+        })
+        .await;
         world.coordinator.shutdown().await;
     });
 }
@@ -287,10 +304,14 @@ fn a_copied_identity_gets_nothing_while_the_host_lives() {
         assert_eq!((copy.sessions(), host.sessions(), host.kills()), (0, 1, 0));
         assert_eq!(world.task("forever"), Some((TaskState::Running, 1)));
 
-        // Simulate a machine that freezes and reboots: its old connection is still open on the coordinator, but no longer answers.
+        // Simulate a machine that freezes and reboots: its old connection is still open on the
+        // coordinator, but no longer answers.
         host.freeze();
         until("the new boot is welcome", async || copy.sessions() == 1).await;
-        until("the task runs again", async || world.task("forever") == Some((TaskState::Running, 2))).await;
+        until("the task runs again", async || {
+            world.task("forever") == Some((TaskState::Running, 2))
+        })
+        .await;
         world.coordinator.shutdown().await;
     });
 }
@@ -299,11 +320,14 @@ fn a_copied_identity_gets_nothing_while_the_host_lives() {
 fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
     run(async {
         let identity = Identity::ephemeral();
-        // The two coordinators are added to the directory below, once both have started and have an identity.
-        let (publisher, directory) = Directory::new(vec![member(identity.peer(), Role::Worker, &[])]);
+        // The two coordinators are added to the directory below, once both have started and have an
+        // identity.
+        let (publisher, directory) =
+            Directory::new(vec![member(identity.peer(), Role::Worker, &[])]);
         let leader = World::start(identity.peer(), leads(3), Some(directory.clone())).await;
         let follower =
-            World::start(identity.peer(), follows(3, Some(&leader.coordinator)), Some(directory)).await;
+            World::start(identity.peer(), follows(3, Some(&leader.coordinator)), Some(directory))
+                .await;
         let coordinator = |world: &World| {
             let peer = world.coordinator.peer();
             let addresses = world.coordinator.p2p_addresses();
@@ -317,12 +341,17 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
         leader.add_pool().await;
         leader.add_task("once").await;
         leader.reaches("once", TaskState::Completed).await;
-        // The follower has a separate log in this test, so propose the commands that replication would have delivered.
-        let node = leader.coordinator.engine().read(|cluster| cluster.all_nodes().next().unwrap().clone());
-        let record = leader.coordinator.engine().read(|cluster| cluster.host(node.host).unwrap().clone());
+        // The follower has a separate log in this test, so propose the commands that replication
+        // would have delivered.
+        let node =
+            leader.coordinator.engine().read(|cluster| cluster.all_nodes().next().unwrap().clone());
+        let record =
+            leader.coordinator.engine().read(|cluster| cluster.host(node.host).unwrap().clone());
         follower.add_pool().await;
         let admission = Box::new(testing::worker(&record.peer));
-        follower.propose(Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce }).await;
+        follower
+            .propose(Action::MemberAdmit { token: None, admission, replacing: Replacing::AtOnce })
+            .await;
         let joined = Action::HostJoined {
             peer: record.peer,
             name: record.name,
@@ -333,7 +362,8 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
             machine: Some(String::new()),
         };
         follower.propose(joined).await;
-        let pool = follower.coordinator.engine().read(|cluster| cluster.all_pools().next().unwrap().key);
+        let pool =
+            follower.coordinator.engine().read(|cluster| cluster.all_pools().next().unwrap().key);
         let grant = Action::NodeGrant { pool, host: node.host, node_id: node.id, dedicated: true };
         follower.propose(grant).await;
 
@@ -351,8 +381,9 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
         assert!(!follower.coordinator.has_session(host.network.peer()).await);
 
         host.network.shutdown().await;
-        let away =
-            tokio::time::timeout(WAIT, files.stat(node, "any")).await.expect("an answer in bounded time");
+        let away = tokio::time::timeout(WAIT, files.stat(node, "any"))
+            .await
+            .expect("an answer in bounded time");
         assert_eq!(away.unwrap_err(), files::Error::NodeUnavailable);
         leader.coordinator.shutdown().await;
         follower.coordinator.shutdown().await;
@@ -360,7 +391,10 @@ fn files_of_nodes_come_through_a_coordinator_that_does_not_lead() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "that a host is not lost too early is a matter of real time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "that a host is not lost too early is a matter of real time"
+)]
 fn a_new_leader_counts_nobody_as_lost_before_a_lease_and_a_tenth() {
     const LEASE_MS: u64 = 4_000;
     run(async {
@@ -370,13 +404,18 @@ fn a_new_leader_counts_nobody_as_lost_before_a_lease_and_a_tenth() {
         world.add_pool().await;
         world.add_task("forever").await;
         world.reaches("forever", TaskState::Running).await;
-        let state = || world.coordinator.engine().read(|cluster| cluster.hosts().next().unwrap().state);
+        let state =
+            || world.coordinator.engine().read(|cluster| cluster.hosts().next().unwrap().state);
 
         world.leadership.send(follows(2, None)).unwrap();
         until("the host is sent away", async || !host.redirects().is_empty()).await;
         host.network.shutdown().await;
         drop(host);
-        assert_eq!(state(), HostState::Joined, "a tree that is dropped says nothing more of its hosts");
+        assert_eq!(
+            state(),
+            HostState::Joined,
+            "a tree that is dropped says nothing more of its hosts"
+        );
         let elected = Instant::now();
         world.leadership.send(leads(3)).unwrap();
         until("who does not come is unknown", async || state() == HostState::Unknown).await;
@@ -384,7 +423,8 @@ fn a_new_leader_counts_nobody_as_lost_before_a_lease_and_a_tenth() {
         until("the lease is over", async || state() == HostState::Lost).await;
         let after_ms = elected.elapsed().as_millis();
         assert!(after_ms >= u128::from(LEASE_MS + LEASE_MS / 10), "{after_ms} ms");
-        until("its task waits", async || world.task("forever").unwrap().0 == TaskState::Active).await;
+        until("its task waits", async || world.task("forever").unwrap().0 == TaskState::Active)
+            .await;
         world.coordinator.shutdown().await;
     });
 }

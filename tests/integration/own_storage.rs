@@ -1,5 +1,6 @@
-//! Tests a host's transfers to and from the cluster's own storage, against a real coordinator over loopback. Chunks
-//! travel over libp2p, failures have the same codes as over HTTP, and no content is transferred twice.
+//! Tests a host's transfers to and from the cluster's own storage, against a real coordinator over
+//! loopback. Chunks travel over libp2p, failures have the same codes as over HTTP, and no content
+//! is transferred twice.
 
 use lote_coordinator::auth::blob::sas::{ContainerSas, sign_container};
 use lote_coordinator::clock;
@@ -8,8 +9,8 @@ use lote_coordinator::state::blobs::BlobAction;
 use lote_coordinator::state::{Action, testing};
 use lote_shared::chunks::ChunkStore;
 use lote_shared::model::{
-    Attempt, AttemptRef, ContainerDestination, FailureInfo, NodeKey, OutputFile, Producer, ResourceFile,
-    ResourceSource, TaskKey, UploadCondition,
+    Attempt, AttemptRef, ContainerDestination, FailureInfo, NodeKey, OutputFile, Producer,
+    ResourceFile, ResourceSource, TaskKey, UploadCondition,
 };
 use lote_shared::network::{Config, Identity, Network, Role};
 use lote_worker::attempt::fetch::fetch_all;
@@ -74,7 +75,8 @@ impl World {
         store.home().set(coordinator.peer(), vec![endpoint.clone()]);
         let engine = coordinator.engine();
         let account = engine.read(|cluster| cluster.account_by_name("lote").unwrap().0);
-        let create = BlobAction::ContainerCreate { name: "cont".into(), metadata: Default::default() };
+        let create =
+            BlobAction::ContainerCreate { name: "cont".into(), metadata: Default::default() };
         engine.propose(account, Action::Blob(Box::new(create))).await.unwrap().unwrap();
         World { coordinator, network, store, endpoint, folder }
     }
@@ -82,13 +84,21 @@ impl World {
     /// A URL below the account with a signature for a container.
     fn url(&self, container: &str, path: &str, permissions: &str) -> String {
         let expiry = clock::wall().plus_ms(600_000);
-        let sas = ContainerSas { account: "lote", key: &KEY, container, permissions, expiry, protocol: None };
+        let sas = ContainerSas {
+            account: "lote",
+            key: &KEY,
+            container,
+            permissions,
+            expiry,
+            protocol: None,
+        };
         format!("{}/{container}{path}?{}", self.endpoint, sign_container(&sas))
     }
 
     async fn put(&self, path: &str, content: &[u8]) {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        let request = http.put(self.url("cont", path, "racwdl")).header("x-ms-blob-type", "BlockBlob");
+        let request =
+            http.put(self.url("cont", path, "racwdl")).header("x-ms-blob-type", "BlockBlob");
         let answer = request.body(content.to_vec()).send().await.unwrap();
         assert_eq!(answer.status(), 201);
     }
@@ -127,7 +137,11 @@ impl World {
         std::fs::write(directory.join("wd/out.txt"), "result").unwrap();
         let file = OutputFile {
             pattern: "out.txt".into(),
-            destination: ContainerDestination { url: container, path: String::new(), headers: vec![] },
+            destination: ContainerDestination {
+                url: container,
+                path: String::new(),
+                headers: vec![],
+            },
             condition: UploadCondition::TaskCompletion,
         };
         let node_root = directory.clone();
@@ -161,12 +175,17 @@ fn with_world(test: impl AsyncFnOnce(&World)) {
     });
 }
 
-/// Fetches more files concurrently than there are blocking threads to write them to disk as they arrive.
+/// Fetches more files concurrently than there are blocking threads to write them to disk as they
+/// arrive.
 #[test]
 fn many_large_files_at_once_wait_for_each_other_and_not_for_ever() {
     const FILES: usize = 40;
     let runtime = || {
-        tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(24).build().unwrap()
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(24)
+            .build()
+            .unwrap()
     };
     actix_rt::System::with_tokio_rt(runtime).block_on(async {
         let world = World::start().await;
@@ -202,22 +221,26 @@ fn a_file_comes_once_and_is_laid_down_from_the_cache_after_that() {
         world.put("/small", &small).await;
         world.put("/dir/large%20one", &large).await;
         let target = world.folder.path().join("file");
-        let cases: [(&str, &[u8], u32); 3] =
-            [("/small", &small, 0o600), ("/dir/large%20one", &large, 0o751), ("/empty", b"", 0o640)];
+        let cases: [(&str, &[u8], u32); 3] = [
+            ("/small", &small, 0o600),
+            ("/dir/large%20one", &large, 0o751),
+            ("/empty", b"", 0o640),
+        ];
         for lost in [false, true] {
             if lost {
                 world.lose_content();
             }
             for (path, expected, bits) in cases {
                 let url = world.url("cont", path, "r");
-                let length = world.store.fetch(&FileToFetch::at(&url), &target, bits).await.unwrap();
+                let length =
+                    world.store.fetch(&FileToFetch::at(&url), &target, bits).await.unwrap();
                 assert_eq!(length, expected.len() as u64);
                 assert!(std::fs::read(&target).unwrap() == expected, "{path}");
                 assert_eq!(mode(&target), bits);
             }
         }
-        // Check that HTTP cannot deliver this content, which proves that the fetches did not use HTTP. The server may
-        // close without a response.
+        // Check that HTTP cannot deliver this content, which proves that the fetches did not use
+        // HTTP. The server may close without a response.
         if let Ok(answer) = world.try_get("/dir/large%20one").await {
             assert!(!answer.status().is_success() || answer.bytes().await.is_err());
         }
@@ -230,7 +253,8 @@ fn a_container_is_listed_and_its_files_are_laid_down() {
         for path in ["/a/1", "/a/sub/2", "/b/3"] {
             world.put(path, path.as_bytes()).await;
         }
-        let source = ResourceSource::ContainerUrl { url: world.url("cont", "", "rl"), prefix: "a/".into() };
+        let source =
+            ResourceSource::ContainerUrl { url: world.url("cont", "", "rl"), prefix: "a/".into() };
         world.fetch(source).await.unwrap();
         let at = |path: &str| world.folder.path().join("wd/in").join(path);
         assert_eq!(std::fs::read(at("a/1")).unwrap(), b"/a/1");
@@ -252,7 +276,8 @@ fn outputs_are_committed_with_their_headers() {
         for length in [0, 12, 2_100_000] {
             std::fs::write(&file, content(length)).unwrap();
             let container = world.url("cont", "", "racw");
-            let sent = world.store.upload(&container, "dir/o ut", &file, &headers, None).await.unwrap();
+            let sent =
+                world.store.upload(&container, "dir/o ut", &file, &headers, None).await.unwrap();
             assert_eq!(sent, length as u64);
             let answer = world.get("/dir/o%20ut").await;
             let header = |name: &str| answer.headers()[name].to_str().unwrap().to_owned();
@@ -328,7 +353,8 @@ fn without_the_coordinator_it_is_a_transient_fault_and_no_other_way_is_taken() {
         let target = world.folder.path().join("file");
         // The file is still available over HTTP, but the fetch must not fall back to HTTP.
         assert!(world.get("/there").await.status().is_success());
-        let error: Error = world.store.fetch(&FileToFetch::at(&url), &target, 0o600).await.unwrap_err();
+        let error: Error =
+            world.store.fetch(&FileToFetch::at(&url), &target, 0o600).await.unwrap_err();
         assert!(error.is_transient(), "{error}");
         // A URL outside the cluster's own endpoint is still fetched over HTTP.
         let cache = ChunkStore::open(&world.folder.path().join("another")).unwrap();
@@ -358,7 +384,8 @@ fn where_the_last_leader_is_gone_another_coordinator_is_asked() {
                 .unwrap(),
             1
         );
-        let expiry_and_rights = world.url("cont", "/there", "r").split_once('?').unwrap().1.to_owned();
+        let expiry_and_rights =
+            world.url("cont", "/there", "r").split_once('?').unwrap().1.to_owned();
         let named = format!("http://gone:1/lote/cont/there?{expiry_and_rights}");
         assert_eq!(world.store.fetch(&FileToFetch::at(&named), &target, 0o600).await.unwrap(), 1);
     });
@@ -376,7 +403,8 @@ fn small_files_of_a_container_come_together() {
             let url = world.url("cont", "", permissions);
             ResourceSource::ContainerUrl { url, prefix: "many/".into() }
         };
-        // With permission to list but not to read, the fetch fails, even though the content is known.
+        // With permission to list but not to read, the fetch fails, even though the content is
+        // known.
         let denied = world.fetch(container("l")).await.unwrap_err();
         assert_eq!(denied.code, "BlobAccessDenied");
         world.fetch(container("rl")).await.unwrap();
@@ -390,7 +418,8 @@ fn small_files_of_a_container_come_together() {
     });
 }
 
-/// A large file is written to disk only once: the cache reads from the task's copy (`chunks::borrowed`).
+/// A large file is written to disk only once: the cache reads from the task's copy
+/// (`chunks::borrowed`).
 #[test]
 fn a_large_file_is_right_whatever_became_of_the_last_copy() {
     with_world(async |world| {

@@ -1,5 +1,6 @@
-//! Tests that a fault in one pool's actor group restarts only that group, without affecting running tasks or other
-//! pools. A real coordinator and a host speak the real protocol over loopback; only the processes are simulated.
+//! Tests that a fault in one pool's actor group restarts only that group, without affecting running
+//! tasks or other pools. A real coordinator and a host speak the real protocol over loopback; only
+//! the processes are simulated.
 
 use crate::fake_host::FakeHost;
 use lote_coordinator::engine::Engine;
@@ -8,7 +9,9 @@ use lote_coordinator::pools::faults::{Fault, Faults};
 use lote_coordinator::pools::guard::ActorStep;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_coordinator::state::{Action, Condition, testing};
-use lote_shared::model::{AccountId, DeallocationOption, JobId, PoolId, PoolKey, Span, TaskId, TaskState};
+use lote_shared::model::{
+    AccountId, DeallocationOption, JobId, PoolId, PoolKey, Span, TaskId, TaskState,
+};
 use lote_shared::network::Identity;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -16,7 +19,8 @@ use std::time::Duration;
 /// A generous timeout: it only bounds how long a broken build hangs.
 const WAIT: Duration = Duration::from_secs(40);
 
-/// A coordinator, a host, and two pools of one node, each with a job whose first task runs for ever.
+/// A coordinator, a host, and two pools of one node, each with a job whose first task runs for
+/// ever.
 struct World {
     coordinator: Coordinator,
     host: FakeHost,
@@ -64,7 +68,8 @@ impl World {
         .await
         .unwrap();
         let host = FakeHost::start(identity, coordinator.peer(), coordinator.p2p_addresses()).await;
-        let account = coordinator.engine().read(|cluster| cluster.account_by_name("lote").unwrap().0);
+        let account =
+            coordinator.engine().read(|cluster| cluster.account_by_name("lote").unwrap().0);
         let world = World { coordinator, host, faults, account, _folder: folder };
         for pool in ["a", "b"] {
             world.propose(Action::PoolAdd { spec: Box::new(testing::pool_spec(pool, 1, 4)) }).await;
@@ -120,8 +125,10 @@ impl World {
 
     async fn ends(&self, job: &str, task: &str) {
         let what = format!("task {task} of {job} ends");
-        until(&what, async || self.task(job, task).is_some_and(|(state, _)| state == TaskState::Completed))
-            .await;
+        until(&what, async || {
+            self.task(job, task).is_some_and(|(state, _)| state == TaskState::Completed)
+        })
+        .await;
     }
 
     /// Asserts that a fault in pool `a` affected neither running tasks nor pool `b`.
@@ -131,7 +138,11 @@ impl World {
         let b = self.group("b").await;
         assert_eq!((b.generation, b.restarts), (b_before.generation, 0), "the other pool noticed");
         for job in ["a", "b"] {
-            assert_eq!(self.task(job, "forever"), Some((TaskState::Running, 1)), "a running task noticed");
+            assert_eq!(
+                self.task(job, "forever"),
+                Some((TaskState::Running, 1)),
+                "a running task noticed"
+            );
         }
         assert_eq!(self.host.kills(), 0);
         assert_eq!(self.host.sessions(), 1, "the host noticed");
@@ -147,7 +158,8 @@ fn a_panic_in_a_handler() {
         let b = world.group("b").await;
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
         world.passes("a", "trigger").await;
-        until("the group restarts", async || world.group("a").await.generation > a.generation).await;
+        until("the group restarts", async || world.group("a").await.generation > a.generation)
+            .await;
         let failure = world.group("a").await.last_failure.unwrap();
         assert!(failure.contains("handler") && failure.contains("injected"), "{failure}");
         assert_eq!(world.faults.struck(), 1);
@@ -165,8 +177,10 @@ fn a_panic_while_starting() {
         world.faults.inject(world.pool("a"), ActorStep::Started, Fault::Panic);
         world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::Panic);
         world.passes("a", "trigger").await;
-        until("the group restarts twice", async || world.group("a").await.generation > a.generation + 1)
-            .await;
+        until("the group restarts twice", async || {
+            world.group("a").await.generation > a.generation + 1
+        })
+        .await;
         assert_eq!(world.faults.struck(), 2);
         world.only_a_noticed(&b).await;
     });
@@ -190,7 +204,8 @@ fn a_panic_in_a_timer() {
                 option: DeallocationOption::Requeue,
             })
             .await;
-        until("the group restarts", async || world.group("a").await.generation > a.generation).await;
+        until("the group restarts", async || world.group("a").await.generation > a.generation)
+            .await;
         let failure = world.group("a").await.last_failure.unwrap();
         assert!(failure.contains("timer"), "{failure}");
         world.only_a_noticed(&b).await;
@@ -203,14 +218,19 @@ fn a_busy_loop() {
         let world = World::start().await;
         let a = world.group("a").await;
         let b = world.group("b").await;
-        world.faults.inject(world.pool("a"), ActorStep::Handler, Fault::BusyLoop(Duration::from_secs(9)));
+        world.faults.inject(
+            world.pool("a"),
+            ActorStep::Handler,
+            Fault::BusyLoop(Duration::from_secs(9)),
+        );
         world.add_task("a", "stuck").await;
         until("the loop runs", async || world.faults.struck() == 1).await;
         // Pool `b` keeps working while the busy loop blocks the thread of pool `a`.
         world.passes("b", "meanwhile").await;
         assert_eq!(world.group("a").await.generation, a.generation);
         // Pool `a` misses its progress check, so its group restarts before the busy loop ends.
-        until("the group restarts", async || world.group("a").await.generation > a.generation).await;
+        until("the group restarts", async || world.group("a").await.generation > a.generation)
+            .await;
         world.ends("a", "stuck").await;
         let failure = world.group("a").await.last_failure.unwrap();
         assert!(failure.contains("no progress"), "{failure}");

@@ -1,5 +1,5 @@
-//! Tests host-to-host transfers of large files over real connections, including peers that are dead, stay silent, send
-//! wrong data or run an older build.
+//! Tests host-to-host transfers of large files over real connections, including peers that are
+//! dead, stay silent, send wrong data or run an older build.
 
 use lote_coordinator::data::swarm::{Holdings, Swarm as Plan};
 use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, FileWriter, Manifest, Position, Walk};
@@ -60,14 +60,16 @@ impl World {
         let coordinator = Member::start().await;
         let bytes: Vec<u8> =
             (0..LENGTH as u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        let (manifest, ()) = FileWriter::cached(&coordinator.store, ()).copy_from(&bytes[..]).unwrap();
+        let (manifest, ()) =
+            FileWriter::cached(&coordinator.store, ()).copy_from(&bytes[..]).unwrap();
         let plan = Plan::new(coordinator.store.clone(), Holdings::default());
         tokio::spawn(plan.clone().accept(coordinator.network.accept(Protocol::Swarm).unwrap()));
         tokio::spawn(plan.clone().watch(coordinator.network.clone()));
         let mut all = Vec::new();
         for _ in 0..hosts {
             let member = Member::start().await;
-            let swarm = Swarm::new(member.network.clone(), member.store.clone(), Rates::default(), IDLE);
+            let swarm =
+                Swarm::new(member.network.clone(), member.store.clone(), Rates::default(), IDLE);
             all.push((member, swarm));
         }
         let world = World { coordinator, hosts: all, bytes, manifest, plan };
@@ -101,7 +103,10 @@ impl World {
     }
 
     fn check(&self, host: usize) {
-        assert!(self.hosts[host].0.content(&self.manifest) == self.bytes, "host {host} has other bytes");
+        assert!(
+            self.hosts[host].0.content(&self.manifest) == self.bytes,
+            "host {host} has other bytes"
+        );
     }
 
     /// Deletes all content from the coordinator.
@@ -109,17 +114,21 @@ impl World {
         let mut all = Vec::new();
         self.coordinator.store.for_each(|id, _| all.push(id)).unwrap();
         assert!(!all.is_empty());
-        all.into_iter().for_each(|id| std::fs::remove_file(self.coordinator.store.path(id)).unwrap());
+        all.into_iter()
+            .for_each(|id| std::fs::remove_file(self.coordinator.store.path(id)).unwrap());
     }
 
     /// Makes a host announce that it serves the file at these addresses.
     async fn claim(&self, host: usize, addresses: &[Multiaddr]) {
         let network = &self.hosts[host].0.network;
-        let mut stream = network.open(self.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
+        let mut stream =
+            network.open(self.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
         let addresses = addresses.iter().map(Multiaddr::to_string).collect();
         let content = self.manifest.root;
         let length = self.manifest.length;
-        data::send(&mut stream, &Request::Want { content, length, have: 0, addresses }).await.unwrap();
+        data::send(&mut stream, &Request::Want { content, length, have: 0, addresses })
+            .await
+            .unwrap();
         stream.flush().await.unwrap();
         assert!(matches!(data::receive(&mut stream).await.unwrap(), Some(Response::Sources(_))));
         data::send(&mut stream, &Request::Done).await.unwrap();
@@ -140,7 +149,8 @@ async fn all_at_once_and_each_has_the_file() {
     (0..5).for_each(|host| world.check(host));
 }
 
-/// A host keeps a stream to the coordinator open during its whole download, and a thousand hosts may download a file at once.
+/// A host keeps a stream to the coordinator open during its whole download, and a thousand hosts
+/// may download a file at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_conversations_about_plans_keep_nobody_waiting() {
     let world = World::start(34).await;
@@ -148,14 +158,18 @@ async fn many_conversations_about_plans_keep_nobody_waiting() {
     // Open sixteen streams from each host, which is the limit per host.
     for number in 0..34 * 16_u64 {
         let network = &world.hosts[(number / 16) as usize].0.network;
-        let mut stream = network.open(world.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
+        let mut stream =
+            network.open(world.coordinator.network.peer(), Protocol::Swarm).await.unwrap();
         let mut content = world.manifest.root;
         content.0[..8].copy_from_slice(&number.to_le_bytes());
         let want = Request::Want { content, length: 1, have: 0, addresses: Vec::new() };
         data::send(&mut stream, &want).await.unwrap();
         stream.flush().await.unwrap();
         let told = tokio::time::timeout(IDLE, data::receive(&mut stream)).await;
-        assert!(matches!(told, Ok(Ok(Some(Response::Sources(_))))), "conversation {number}: {told:?}");
+        assert!(
+            matches!(told, Ok(Ok(Some(Response::Sources(_))))),
+            "conversation {number}: {told:?}"
+        );
         open.push(stream);
     }
 }
@@ -176,7 +190,9 @@ async fn what_one_host_has_the_others_get_from_it() {
 async fn small_contents_come_together_and_go_on_from_host_to_host() {
     let world = World::start(3).await;
     let small = |n: u8| vec![n; 100 * 1024 + usize::from(n)];
-    let write = |n: u8| FileWriter::cached(&world.coordinator.store, ()).copy_from(&small(n)[..]).unwrap().0;
+    let write = |n: u8| {
+        FileWriter::cached(&world.coordinator.store, ()).copy_from(&small(n)[..]).unwrap().0
+    };
     let contents: Vec<Manifest> = (0..20).map(write).collect();
     // A bundle omits large files, empty files and duplicates.
     let others = [world.manifest, Manifest::empty(), contents[0]];
@@ -191,7 +207,9 @@ async fn small_contents_come_together_and_go_on_from_host_to_host() {
     // Running downloads of large files must not delay the bundle.
     let large = (0..8).map(|n| world.hosts[0].1.turn(ChunkId([n; 32])));
     let turns = futures::future::join_all(large).await;
-    assert!(tokio::time::timeout(Duration::from_secs(20), bring(0)).await.expect("it waits for nobody"));
+    assert!(
+        tokio::time::timeout(Duration::from_secs(20), bring(0)).await.expect("it waits for nobody")
+    );
     drop(turns);
     world.lose_content();
     assert!(bring(1).await && bring(2).await);
@@ -211,15 +229,16 @@ enum Answer {
     Truth,
     /// Sends wrong bytes.
     Wrong,
-    /// Sends the correct bytes. The checksum record (seal) that covers several transfer units states `offset`, and a length that is
-    /// `shorter` bytes too small.
+    /// Sends the correct bytes. The checksum record (seal) that covers several transfer units
+    /// states `offset`, and a length that is `shorter` bytes too small.
     Sealed {
         offset: u64,
         shorter: usize,
     },
 }
 
-/// Makes host 0 respond to download requests with `answer`. Returns a counter of the streams opened to host 0.
+/// Makes host 0 respond to download requests with `answer`. Returns a counter of the streams opened
+/// to host 0.
 async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     let bad = Member::start().await;
     let network = bad.network.clone();
@@ -251,7 +270,12 @@ async fn holder(world: &mut World, answer: Answer) -> Arc<AtomicUsize> {
     asked
 }
 
-async fn give(stream: &mut Stream, store: &ChunkStore, id: ChunkId, answer: Answer) -> io::Result<()> {
+async fn give(
+    stream: &mut Stream,
+    store: &ChunkStore,
+    id: ChunkId,
+    answer: Answer,
+) -> io::Result<()> {
     let (bytes, mut seal) = store.read(id).unwrap();
     match answer {
         Answer::Nothing => return Ok(()),
@@ -274,7 +298,8 @@ async fn give(stream: &mut Stream, store: &ChunkStore, id: ChunkId, answer: Answ
     stream.flush().await
 }
 
-/// Lets two hosts download the file in turn while host 0 responds with `answer`. Returns how often host 0 was asked.
+/// Lets two hosts download the file in turn while host 0 responds with `answer`. Returns how often
+/// host 0 was asked.
 async fn beside(answer: Answer) -> usize {
     let mut world = World::start(3).await;
     let asked = holder(&mut world, answer).await;

@@ -1,8 +1,8 @@
-//! Compares `true` tasks run through a whole worker with bare calls of the keeper's spawn code: `cargo run --release -p lote-worker
-//! --example throughput [tasks]`.
+//! Compares `true` tasks run through a whole worker with bare calls of the keeper's spawn code:
+//! `cargo run --release -p lote-worker --example throughput [tasks]`.
 //!
-//! The CPU time covers all processes: this process with its scripted leader, the keeper, and the tasks. So the difference between the two
-//! figures is the worker's overhead over a bare spawn.
+//! The CPU time covers all processes: this process with its scripted leader, the keeper, and the
+//! tasks. So the difference between the two figures is the worker's overhead over a bare spawn.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
@@ -118,7 +118,11 @@ async fn whole(directory: &Path, tasks: u64) {
     report("whole worker", tasks, began, cpu_us(directory) - before);
     let (user, system) = own_ticks();
     let share = |ticks: u64, before: u64| (ticks - before) * 10_000 / tasks;
-    println!("  of it in this process: {} us user, {} us system", share(user, own.0), share(system, own.1));
+    println!(
+        "  of it in this process: {} us user, {} us system",
+        share(user, own.0),
+        share(system, own.1)
+    );
     println!("  asked for up to {asked} slots");
     worker.shutdown(Duration::from_secs(1)).await;
 }
@@ -131,7 +135,8 @@ fn main() {
         return lote_worker::keeper::run(Path::new(directory)).unwrap();
     }
     let tasks = arguments.get(1).map_or(5_000, |text| text.parse().unwrap());
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let directory = tempfile::tempdir().unwrap();
         bare(directory.path(), tasks).await;

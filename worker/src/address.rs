@@ -1,7 +1,7 @@
 //! The address that a worker announces, at which the other machines of a job reach this one.
 //!
-//! At boot a worker may start before the network or the name service. It then begins with a guess, and looks again whenever it has
-//! reached a leader.
+//! At boot a worker may start before the network or the name service. It then begins with a guess,
+//! and looks again whenever it has reached a leader.
 
 use lote_shared::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;
@@ -29,8 +29,11 @@ impl AnnouncedAddress {
 
     pub async fn find(guess: String, look: Look) -> AnnouncedAddress {
         let why = "the name server does not answer".to_owned();
-        let address =
-            AnnouncedAddress(Arc::new(Mutex::new(Knowledge::Guessed { address: guess, why, look })));
+        let address = AnnouncedAddress(Arc::new(Mutex::new(Knowledge::Guessed {
+            address: guess,
+            why,
+            look,
+        })));
         address.settle().await;
         address
     }
@@ -43,8 +46,9 @@ impl AnnouncedAddress {
 
     pub fn fault(&self) -> Option<MachineFault> {
         let Knowledge::Guessed { address, why, .. } = &*self.0.lock() else { return None };
-        let message =
-            format!("its address {address} is a guess, because {why}; set the worker's --advertise");
+        let message = format!(
+            "its address {address} is a guess, because {why}; set the worker's --advertise"
+        );
         Some(MachineFault::warning(FaultSubject::Address, &message))
     }
 

@@ -2,9 +2,11 @@
 //! (`task-execution.md` §2).
 //!
 //! * [`machine`]: decides the next step and the outcome; pure.
-//! * [`environment`], `words`: the variables and arguments of the process; pure. [`pattern`]: finds the files of an output pattern.
+//! * [`environment`], `words`: the variables and arguments of the process; pure. [`pattern`]: finds
+//!   the files of an output pattern.
 //! * [`container`]: builds the command of a task that runs in a container.
-//! * [`transfer`]: the traits for downloads and uploads; [`http`] implements them for any URL, [`own`] for the storage of the cluster.
+//! * [`transfer`]: the traits for downloads and uploads; [`http`] implements them for any URL,
+//!   [`own`] for the storage of the cluster.
 //! * `keys`, `versions`: an attempt's name and data at the keeper; `sent_files`: checks hashes.
 //! * `traces`: examines a failed attempt; `reason`: finds the error line in its output.
 //! * [`fetch`], [`upload`], [`directories`]: the steps that touch disk and network.

@@ -1,10 +1,11 @@
 //! Opens files without leaving a directory, whatever links a task has created.
 //!
-//! `openat2` enforces this in the kernel. Linux before 5.6 lacks that call, and some containers refuse it; there the path is resolved one
-//! component at a time, with the same outcome.
+//! `openat2` enforces this in the kernel. Linux before 5.6 lacks that call, and some containers
+//! refuse it; there the path is resolved one component at a time, with the same outcome.
 
 use rustix::fs::{
-    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstat, fstatfs, openat, openat2, readlinkat,
+    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstat, fstatfs, openat, openat2,
+    readlinkat,
 };
 use rustix::io::{Errno, Result};
 use std::ffi::OsString;
@@ -20,7 +21,8 @@ pub fn open_beneath(directory: BorrowedFd<'_>, path: &Path, flags: OFlags) -> Re
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     loop {
         match openat2(directory, path, flags | OFlags::CLOEXEC, Mode::empty(), how) {
-            // Retry: the tree changed while the kernel resolved the path, or a signal interrupted the call.
+            // Retry: the tree changed while the kernel resolved the path, or a signal interrupted
+            // the call.
             Err(Errno::AGAIN | Errno::INTR) => {}
             Err(Errno::NOSYS | Errno::PERM) => return walk(directory, path, flags, true),
             other => return other,
@@ -32,7 +34,12 @@ pub fn open_beneath(directory: BorrowedFd<'_>, path: &Path, flags: OFlags) -> Re
 pub fn open_without_magic(path: &Path, flags: OFlags) -> Result<OwnedFd> {
     match openat2(CWD, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
         Err(Errno::NOSYS | Errno::PERM) => {
-            let root = openat(CWD, "/", OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+            let root = openat(
+                CWD,
+                "/",
+                OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+                Mode::empty(),
+            )?;
             walk(root.as_fd(), path, flags, false)
         }
         other => other,
@@ -94,7 +101,8 @@ fn walk(root: BorrowedFd<'_>, path: &Path, flags: OFlags, beneath: bool) -> Resu
     openat(above.last().map_or(root, AsFd::as_fd), ".", flags, Mode::empty())
 }
 
-/// Returns a path's components in reverse order. A trailing slash or dot requires a directory, and becomes a `.` component.
+/// Returns a path's components in reverse order. A trailing slash or dot requires a directory, and
+/// becomes a `.` component.
 fn names(path: &[u8]) -> Vec<OsString> {
     let parts = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
     let mut names: Vec<OsString> = parts.map(|name| OsString::from_vec(name.to_vec())).collect();
@@ -116,7 +124,8 @@ mod tests {
 
     /// Generates paths, some inside the test tree and some that escape it.
     fn paths() -> impl Strategy<Value = String> {
-        let part = prop_oneof![4 => prop::sample::select(&NAMES[..]), 2 => Just(".."), 1 => Just(".")];
+        let part =
+            prop_oneof![4 => prop::sample::select(&NAMES[..]), 2 => Just(".."), 1 => Just(".")];
         let relative = prop::collection::vec(part, 1..5).prop_map(|parts| parts.join("/"));
         prop_oneof![8 => relative, 1 => Just("/etc/hostname".to_owned()), 1 => Just("/proc/self/cwd".to_owned())]
     }
@@ -141,7 +150,8 @@ mod tests {
                 let _ = fs::write(inside(path).join("d"), path);
             }
             for (path, target) in &links {
-                // Check the real parent first: an earlier symlink may lead out of the test directory.
+                // Check the real parent first: an earlier symlink may lead out of the test
+                // directory.
                 let parent = inside(path).parent().and_then(|parent| parent.canonicalize().ok());
                 if parent.is_some_and(|parent| parent.starts_with(outer.path())) {
                     let _ = symlink(target, inside(path));
@@ -180,9 +190,10 @@ mod tests {
         }
         let link = file.path().with_extension("link");
         symlink(file.path(), &link).unwrap();
-        for found in
-            [open_without_magic(&link, OFlags::RDONLY), walk(root.as_fd(), &link, OFlags::RDONLY, false)]
-        {
+        for found in [
+            open_without_magic(&link, OFlags::RDONLY),
+            walk(root.as_fd(), &link, OFlags::RDONLY, false),
+        ] {
             assert_eq!(
                 fstat(found.unwrap()).unwrap().st_ino,
                 std::os::unix::fs::MetadataExt::ino(&file.as_file().metadata().unwrap())

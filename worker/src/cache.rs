@@ -1,10 +1,13 @@
-//! The host's cache of chunks, which all its nodes and tasks share: its size limit and eviction order.
+//! The host's cache of chunks, which all its nodes and tasks share: its size limit and eviction
+//! order.
 //!
-//! Tasks' files are written from the cache, so each chunk is fetched once. Over its limit, the cache evicts the least recently used chunks.
-//! Each fetch takes a hold on the store and touches its chunks. Chunks written or touched since the oldest hold began are never evicted,
-//! even if the cache then exceeds its limit. Losing a chunk is harmless, since it is fetched again.
+//! Tasks' files are written from the cache, so each chunk is fetched once. Over its limit, the
+//! cache evicts the least recently used chunks. Each fetch takes a hold on the store and touches
+//! its chunks. Chunks written or touched since the oldest hold began are never evicted, even if the
+//! cache then exceeds its limit. Losing a chunk is harmless, since it is fetched again.
 //!
-//! While no download runs, the cache copies in its "borrowed" chunks, which so far exist only in tasks' files (`chunks::borrowed`).
+//! While no download runs, the cache copies in its "borrowed" chunks, which so far exist only in
+//! tasks' files (`chunks::borrowed`).
 
 use crate::folders::Folders;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
@@ -13,12 +16,14 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// How often to check whether the cache is idle and can copy in the chunks that exist only in tasks' files (borrowed chunks).
+/// How often to check whether the cache is idle and can copy in the chunks that exist only in
+/// tasks' files (borrowed chunks).
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
-/// The number of checks after which even a busy host copies chunks from tasks' files into the cache. Until then the cache holds those files
-/// open, so deleting them frees no space.
+/// The number of checks after which even a busy host copies chunks from tasks' files into the
+/// cache. Until then the cache holds those files open, so deleting them frees no space.
 const SETTLE_LOOKS_MAX: u32 = 30;
-/// The niceness (lowest priority) of the thread that copies chunks from tasks' files into the cache.
+/// The niceness (lowest priority) of the thread that copies chunks from tasks' files into the
+/// cache.
 const SETTLE_NICE: i32 = 19;
 /// A safety margin for comparing file timestamps, which come from a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -50,8 +55,8 @@ struct Cached {
     bytes: u64,
 }
 
-/// Chooses the chunks to evict to get a tenth below `bytes_max`, so that not every check has to evict. Chunks used at or after `before`
-/// stay.
+/// Chooses the chunks to evict to get a tenth below `bytes_max`, so that not every check has to
+/// evict. Chunks used at or after `before` stay.
 fn evictions(mut cached: Vec<Cached>, bytes_max: u64, before: SystemTime) -> Vec<ChunkId> {
     let mut bytes = cached.iter().map(|chunk| chunk.bytes).fold(0, u64::saturating_add);
     if bytes <= bytes_max {
@@ -78,7 +83,8 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     walked.is_ok() && all_here
 }
 
-/// Keeps the cache within its size, now and every minute, and copies in the chunks that exist only in tasks' files.
+/// Keeps the cache within its size, now and every minute, and copies in the chunks that exist only
+/// in tasks' files.
 pub async fn keep(cache: ChunkStore, folders: Arc<Folders>, bytes_max: u64) {
     tokio::join!(keep_small(&cache, &folders, bytes_max), keep_settled(&cache));
 }
@@ -116,7 +122,8 @@ async fn keep_settled(cache: &ChunkStore) {
     }
 }
 
-/// Copies the chunks that exist only in tasks' files into the cache. Unless `is_due`, stops when a download is running.
+/// Copies the chunks that exist only in tasks' files into the cache. Unless `is_due`, stops when a
+/// download is running.
 fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     while (is_due || cache.oldest_hold().is_none()) && cache.settle()? {}
     Ok(())
@@ -128,7 +135,8 @@ async fn keep_small(cache: &ChunkStore, folders: &Arc<Folders>, bytes_max: u64) 
         ticks.tick().await;
         let cache = cache.clone();
         let folders = Arc::clone(folders);
-        // Unpacked snapshots count towards the cache's limit; unused snapshots may take at most half of it.
+        // Unpacked snapshots count towards the cache's limit; unused snapshots may take at most
+        // half of it.
         let swept = tokio::task::spawn_blocking(move || {
             sweep(&cache, bytes_max.saturating_sub(folders.sweep(bytes_max / 2)))
         })

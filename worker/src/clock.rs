@@ -1,7 +1,7 @@
 //! The host's two clocks: the boot clock for durations and deadlines, and cluster time for reports.
 //!
-//! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs backwards here. Before the first frame
-//! from a leader, it is the machine's own time of day.
+//! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs
+//! backwards here. Before the first frame from a leader, it is the machine's own time of day.
 
 use crate::keeper::sys::boottime_ms;
 use crate::node::machine::Now;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A leader's frame whose time is at most this far behind this host's cluster clock was probably delayed in transit.
+/// A leader's frame whose time is at most this far behind this host's cluster clock was probably
+/// delayed in transit.
 const DELAY_MAX_MS: u64 = 1_000;
 /// How far a delayed frame may set the clock back; enough to correct the drift between two clocks.
 const DRIFT_MS: u64 = 2;
@@ -26,7 +27,8 @@ pub struct Clock {
 impl Clock {
     #[expect(clippy::disallowed_methods, reason = "this module is the door")]
     pub fn new() -> Clock {
-        let today = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
+        let today =
+            SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
         let today_ms = u64::try_from(today).unwrap_or(0);
         let epoch_ms = today_ms.saturating_sub(boottime_ms());
         Clock {
@@ -43,12 +45,13 @@ impl Clock {
         Now { ms, time: Timestamp(time_ms.max(latest_ms)) }
     }
 
-    /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running tasks would seem shorter by the delay.
+    /// Syncs the clock to the leader's time. A delayed frame hardly moves the clock, or running
+    /// tasks would seem shorter by the delay.
     pub fn heard(&self, time: Timestamp) {
         let known = self.epoch_ms.load(Ordering::Relaxed);
         let heard = time.0.saturating_sub(boottime_ms());
-        let is_delayed =
-            self.has_heard.swap(true, Ordering::Relaxed) && known.saturating_sub(heard) <= DELAY_MAX_MS;
+        let is_delayed = self.has_heard.swap(true, Ordering::Relaxed)
+            && known.saturating_sub(heard) <= DELAY_MAX_MS;
         let epoch_ms = if is_delayed { heard.max(known.saturating_sub(DRIFT_MS)) } else { heard };
         self.epoch_ms.store(epoch_ms, Ordering::Relaxed);
     }

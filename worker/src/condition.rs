@@ -1,5 +1,5 @@
-//! Tells the leader how this worker enforces limits and what is wrong with its machine, and tells the keeper which cores
-//! are not reserved.
+//! Tells the leader how this worker enforces limits and what is wrong with its machine, and tells
+//! the keeper which cores are not reserved.
 
 use crate::context::HostContext;
 use crate::files::Roots;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Unchanged reports are resent after this many checks, because a cluster of an older version drops them.
+/// Unchanged reports are resent after this many checks, because a cluster of an older version drops
+/// them.
 const REPEAT_AFTER: u32 = 60;
 
 pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
@@ -29,7 +30,8 @@ pub fn now(host: &HostContext, roots: &Roots) -> HostCondition {
 }
 
 pub fn survey(host: &HostContext) -> HostSurvey {
-    let faults = host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
+    let faults =
+        host.machine.faults().into_iter().chain(host.address.fault()).chain(ids::fault()).collect();
     let gpu_model = host.machine.gpus().model().map(str::to_owned);
     HostSurvey { faults, gpu_model, step_ports: host.step_ports }
 }
@@ -49,7 +51,8 @@ pub async fn report(host: Arc<HostContext>, roots: Roots) {
         for fault in survey.faults.iter().filter(|fault| !told_survey.faults.contains(fault)) {
             tracing::warn!("{}", fault.message);
         }
-        // The first report is always sent: a fault that the leader heard of at the welcome may have ended since.
+        // The first report is always sent: a fault that the leader heard of at the welcome may have
+        // ended since.
         if survey != told_survey || looks == 1 {
             host.outgoing.push(HostMessage::Survey(survey.clone()));
         }
@@ -57,7 +60,8 @@ pub async fn report(host: Arc<HostContext>, roots: Roots) {
     }
 }
 
-/// Short tasks change the free cores hundreds of times a second, and each message would wake the keeper.
+/// Short tasks change the free cores hundreds of times a second, and each message would wake the
+/// keeper.
 const SHARE_CORES_PAUSE: Duration = Duration::from_millis(50);
 
 pub async fn share_cores(host: Arc<HostContext>) {

@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The context that the host's actors share. It is created when the keeper connects, and dropped when any part of the
-/// host fails.
+/// The context that the host's actors share. It is created when the keeper connects, and dropped
+/// when any part of the host fails.
 pub struct HostContext {
     /// The host's display name.
     pub name: String,
@@ -66,8 +66,8 @@ pub struct HostContext {
 }
 
 impl HostContext {
-    /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and read the keeper's state
-    /// again.
+    /// Sends a request to the keeper. If the connection is lost, the worker's actors restart and
+    /// read the keeper's state again.
     pub fn ask_keeper(&self, request: Request) {
         if let Err(error) = self.keeper.send(request)
             && !self.keeper.is_closed()
@@ -78,9 +78,13 @@ impl HostContext {
 
     /// The host label that says whether this machine can run tasks in a folder snapshot.
     pub fn mounts_label(&self) -> (String, String) {
-        let old = (!self.keeper_features.has_confinement())
-            .then_some("its keeper is of an earlier release, and is replaced once no task runs there");
-        (MOUNTS_LABEL.to_owned(), self.folders.obstacle.as_deref().or(old).unwrap_or_default().to_owned())
+        let old = (!self.keeper_features.has_confinement()).then_some(
+            "its keeper is of an earlier release, and is replaced once no task runs there",
+        );
+        (
+            MOUNTS_LABEL.to_owned(),
+            self.folders.obstacle.as_deref().or(old).unwrap_or_default().to_owned(),
+        )
     }
 
     pub fn node_directory(&self, node_id: &str) -> PathBuf {
@@ -114,7 +118,8 @@ impl Trust {
         self.is_there.load(Ordering::Acquire).then_some(&*self.file)
     }
 
-    /// Points a task's environment to the CA file, unless the task overrides that. A container gets its own file.
+    /// Points a task's environment to the CA file, unless the task overrides that. A container gets
+    /// its own file.
     pub fn tell(&self, environment: &mut BTreeMap<String, String>, in_container: bool) {
         if let Some(file) = self.file().filter(|_| !in_container) {
             for (name, value) in trust::variables(file) {
@@ -135,14 +140,18 @@ pub struct NodeContext {
 pub fn guarded<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "panicked".to_owned())
+        text.or_else(|| panic.downcast_ref::<String>().cloned())
+            .unwrap_or_else(|| "panicked".to_owned())
     })
 }
 
-/// Sends a message between a parent actor and its child, even if the mailbox is full. Use it only for messages that must not be lost and
-/// whose number is bounded: by the keeper's processes, by a node's attempts, or by the trusted leader, which sends only as many tasks as
-/// the node asked for.
-#[expect(clippy::disallowed_methods, reason = "the number of these signals is bounded by something else")]
+/// Sends a message between a parent actor and its child, even if the mailbox is full. Use it only
+/// for messages that must not be lost and whose number is bounded: by the keeper's processes, by a
+/// node's attempts, or by the trusted leader, which sends only as many tasks as the node asked for.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the number of these signals is bounded by something else"
+)]
 pub fn signal<A, M>(to: &Addr<A>, message: M)
 where
     A: Handler<M>,

@@ -1,8 +1,10 @@
-//! The coordinators that this host knows, from its configuration and from the cluster. The list is stored on disk, so that the host still
-//! finds a cluster whose original coordinators have all been replaced.
+//! The coordinators that this host knows, from its configuration and from the cluster. The list is
+//! stored on disk, so that the host still finds a cluster whose original coordinators have all been
+//! replaced.
 //!
-//! The network's allow-list mirrors the list. Once a leader has named the members, only they are admitted: hosts for file transfers only,
-//! coordinators for every protocol. Until then the stored and configured peers are admitted.
+//! The network's allow-list mirrors the list. Once a leader has named the members, only they are
+//! admitted: hosts for file transfers only, coordinators for every protocol. Until then the stored
+//! and configured peers are admitted.
 
 use crate::session::Coordinator;
 use lote_shared::network::{Multiaddr, Network, PeerId, Role};
@@ -48,18 +50,27 @@ impl Coordinators {
             Vec::new()
         });
         let mut coordinators: BTreeMap<PeerId, Vec<Multiaddr>> = BTreeMap::new();
-        for known in members::read(&written).into_iter().filter(|known| known.role == Role::Coordinator) {
+        for known in
+            members::read(&written).into_iter().filter(|known| known.role == Role::Coordinator)
+        {
             coordinators.insert(known.peer, known.addresses);
         }
         for (peer, addresses) in given {
             let known = coordinators.entry(*peer).or_default();
             known.extend(
-                addresses.iter().filter(|address| !known.contains(address)).cloned().collect::<Vec<_>>(),
+                addresses
+                    .iter()
+                    .filter(|address| !known.contains(address))
+                    .cloned()
+                    .collect::<Vec<_>>(),
             );
         }
         let state = State { coordinators, workers: Vec::new(), written };
-        let this =
-            Coordinators { directory: directory.to_owned(), network, state: Arc::new(Mutex::new(state)) };
+        let this = Coordinators {
+            directory: directory.to_owned(),
+            network,
+            state: Arc::new(Mutex::new(state)),
+        };
         this.admit(&this.state.lock());
         this
     }
@@ -68,15 +79,17 @@ impl Coordinators {
         self.state.lock().coordinators.keys().copied().collect()
     }
 
-    /// Replaces the known members with the leader's list, on disk too. A list without the leader itself is incomplete, and only adds
-    /// members.
+    /// Replaces the known members with the leader's list, on disk too. A list without the leader
+    /// itself is incomplete, and only adds members.
     pub fn told(&self, leader: PeerId, list: &[Member]) {
         let (coordinators, workers): (Vec<ParsedMember>, Vec<ParsedMember>) =
             members::read(list).into_iter().partition(|known| known.role == Role::Coordinator);
         let is_whole = coordinators.iter().any(|known| known.peer == leader);
         let mut state = self.state.lock();
         if is_whole {
-            state.coordinators.retain(|peer, _| coordinators.iter().any(|known| known.peer == *peer));
+            state
+                .coordinators
+                .retain(|peer, _| coordinators.iter().any(|known| known.peer == *peer));
         }
         for known in coordinators {
             learn(&mut state, known);
@@ -94,11 +107,16 @@ impl Coordinators {
         }
     }
 
-    /// Adds the coordinators that a non-leader has named. The host tries them, but does not store them on disk.
+    /// Adds the coordinators that a non-leader has named. The host tries them, but does not store
+    /// them on disk.
     pub fn heard(&self, rumour: &[Member]) {
         let mut state = self.state.lock();
-        for known in members::read(rumour).into_iter().filter(|known| known.role == Role::Coordinator) {
-            if state.coordinators.contains_key(&known.peer) || state.coordinators.len() < RUMOURS_MAX {
+        for known in
+            members::read(rumour).into_iter().filter(|known| known.role == Role::Coordinator)
+        {
+            if state.coordinators.contains_key(&known.peer)
+                || state.coordinators.len() < RUMOURS_MAX
+            {
                 learn(&mut state, known);
             }
         }
@@ -113,7 +131,8 @@ impl Coordinators {
         self.network.set_allowed(all.collect());
         let workers = state.workers.iter().map(|known| (&known.peer, &known.addresses));
         for (peer, addresses) in state.coordinators.iter().chain(workers) {
-            // Add in reverse to keep the order, because the address book puts the newest address first.
+            // Add in reverse to keep the order, because the address book puts the newest address
+            // first.
             for address in addresses.iter().rev() {
                 self.network.add_address(*peer, address.clone());
             }
@@ -130,7 +149,8 @@ fn learn(state: &mut State, known: ParsedMember) {
 }
 
 fn to_members(state: &State) -> Vec<Member> {
-    let member = |(peer, addresses): (&PeerId, &Vec<Multiaddr>)| member(*peer, Role::Coordinator, addresses);
+    let member =
+        |(peer, addresses): (&PeerId, &Vec<Multiaddr>)| member(*peer, Role::Coordinator, addresses);
     state.coordinators.iter().map(member).collect()
 }
 
@@ -192,7 +212,8 @@ mod tests {
         first.told(old, &both);
         first.told(new, &both[1..]);
         assert_eq!(first.peers(), [new], "who left is not admitted any more");
-        // `old` is in the configuration, so it is back after a restart, until the leader's next member list removes it.
+        // `old` is in the configuration, so it is back after a restart, until the leader's next
+        // member list removes it.
         let again = open().await;
         let mut both = [old, new];
         both.sort();
@@ -209,7 +230,8 @@ mod tests {
         let list = open().await;
         list.heard(&[member(rumoured, Role::Coordinator, &[address(3)])]);
         assert!(list.peers().contains(&rumoured));
-        let many: Vec<Member> = (0..100).map(|_| member(PeerId::random(), Role::Coordinator, &[])).collect();
+        let many: Vec<Member> =
+            (0..100).map(|_| member(PeerId::random(), Role::Coordinator, &[])).collect();
         list.heard(&many);
         assert_eq!(list.peers().len(), RUMOURS_MAX);
         assert_eq!(open().await.peers(), [given]);

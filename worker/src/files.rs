@@ -1,9 +1,11 @@
-//! Serves the files of this host's nodes to coordinators (`protocol::files`; spec `files-and-storage.md` §7), and their other requests
-//! about a node: [`crate::logs`], [`crate::logins`].
+//! Serves the files of this host's nodes to coordinators (`protocol::files`; spec
+//! `files-and-storage.md` §7), and their other requests about a node: [`crate::logs`],
+//! [`crate::logins`].
 //!
-//! Every path is opened relative to a descriptor of the node's root ([`crate::beneath`]). The open itself refuses `..`, absolute paths and
-//! symlinks that lead out, whatever a task does to the tree concurrently. Other symlinks are followed, but a task's symlinks must stay in
-//! its own directory, where only files that the task could read are served. Deletion never follows a final symlink.
+//! Every path is opened relative to a descriptor of the node's root ([`crate::beneath`]). The open
+//! itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to the tree
+//! concurrently. Other symlinks are followed, but a task's symlinks must stay in its own directory,
+//! where only files that the task could read are served. Deletion never follows a final symlink.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there.
 
@@ -32,7 +34,9 @@ use lote_shared::network::{Incoming, Stream};
 use lote_shared::protocol::files::{Error, Operation, Properties, Request, Response};
 use packs::is_of_packs;
 use parking_lot::{RwLock, RwLockReadGuard};
-use rustix::fs::{AtFlags, FileType, MemfdFlags, OFlags, Stat, fstat, memfd_create, statat, unlinkat};
+use rustix::fs::{
+    AtFlags, FileType, MemfdFlags, OFlags, Stat, fstat, memfd_create, statat, unlinkat,
+};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr, OsString};
@@ -49,7 +53,8 @@ use tokio::io::AsyncWriteExt;
 /// The maximum number of entries in one response.
 const ENTRIES_MAX: u32 = 1_000;
 const PATH_LENGTH_MAX: usize = 4_096;
-/// The number of components in the path of a task's directory (`lote_shared::model::task_directory`).
+/// The number of components in the path of a task's directory
+/// (`lote_shared::model::task_directory`).
 const TASK_DEPTH: usize = 4;
 /// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
 const CONTENT: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
@@ -66,7 +71,8 @@ pub struct Served {
     pub keeper: crate::keeper::client::KeeperLink,
 }
 
-/// The root directories of the nodes whose files are served. The host loop fills this map, and the request handlers read it.
+/// The root directories of the nodes whose files are served. The host loop fills this map, and the
+/// request handlers read it.
 #[derive(Debug, Clone, Default)]
 pub struct Roots {
     of_nodes: Arc<RwLock<BTreeMap<NodeKey, Served>>>,
@@ -129,7 +135,8 @@ pub async fn serve(mut incoming: Incoming, services: Services) {
 }
 
 async fn answer(mut stream: Stream, services: Services) {
-    let Ok(Ok(Some(request))) = tokio::time::timeout(REQUEST_WITHIN, stream.receive::<Request>()).await
+    let Ok(Ok(Some(request))) =
+        tokio::time::timeout(REQUEST_WITHIN, stream.receive::<Request>()).await
     else {
         return;
     };
@@ -159,7 +166,8 @@ impl Services {
                 Ok((Response::Uploading { files }, None))
             }
             Operation::Login(login) => {
-                let closed = || Error::Refused("nobody may log in to this machine's nodes".to_owned());
+                let closed =
+                    || Error::Refused("nobody may log in to this machine's nodes".to_owned());
                 self.logins.as_ref().ok_or_else(closed)?.carry_out(&served.root, login).await?;
                 Ok((Response::LoginDone, None))
             }
@@ -169,18 +177,26 @@ impl Services {
                     .map(|attempt| key(request.node, AttemptName::Task(attempt)))
                     .collect();
                 let keeper = self.keeper.clone();
-                let measured = tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
-                let Measured { cpu_percent, memory_mib, cpu_ms, peak_kib } =
-                    measured.map_err(|fault| Error::Io(fault.to_string()))?.map_err(Error::Refused)?;
+                let measured =
+                    tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
+                let Measured { cpu_percent, memory_mib, cpu_ms, peak_kib } = measured
+                    .map_err(|fault| Error::Io(fault.to_string()))?
+                    .map_err(Error::Refused)?;
                 let gpus = self.machine.gpus().use_of((request.node, task));
-                Ok((Response::Measured(LiveUse { cpu_percent, memory_mib, cpu_ms, peak_kib, gpus }), None))
+                Ok((
+                    Response::Measured(LiveUse { cpu_percent, memory_mib, cpu_ms, peak_kib, gpus }),
+                    None,
+                ))
             }
             Operation::Signal { attempt, directory, signal, to } => {
                 let key = key(request.node, AttemptName::Task(attempt));
                 let sent = tokio::task::spawn_blocking(move || {
                     signals::send(&served, (key, &directory), signal, to)
                 });
-                Ok((Response::Signalled(sent.await.map_err(|fault| Error::Io(fault.to_string()))??), None))
+                Ok((
+                    Response::Signalled(sent.await.map_err(|fault| Error::Io(fault.to_string()))??),
+                    None,
+                ))
             }
             operation => {
                 let listings = Arc::clone(&self.roots.listings);
@@ -192,7 +208,12 @@ impl Services {
     }
 }
 
-async fn send_content(stream: &mut Stream, file: File, start: u64, length: u64) -> std::io::Result<()> {
+async fn send_content(
+    stream: &mut Stream,
+    file: File,
+    start: u64,
+    length: u64,
+) -> std::io::Result<()> {
     let file = Arc::new(file);
     let mut sent = 0;
     while sent < length {
@@ -248,14 +269,17 @@ fn carry_out(
     }
 }
 
-/// Opens a file below a node's root for reading, as a request would. The file must be inside the root, readable by its task, and not a pipe
-/// or device, which could block.
+/// Opens a file below a node's root for reading, as a request would. The file must be inside the
+/// root, readable by its task, and not a pipe or device, which could block.
 pub fn open_below(root: &Path, path: &Path) -> io::Result<File> {
-    let outside = || io::Error::new(io::ErrorKind::PermissionDenied, "it is not below the node's directory");
+    let outside =
+        || io::Error::new(io::ErrorKind::PermissionDenied, "it is not below the node's directory");
     let path = path.strip_prefix(root).ok().and_then(Path::to_str).ok_or_else(outside)?;
     match Root::at(root)?.open_file(path) {
         Ok((file, _)) => Ok(file),
-        Err(Error::NotFound) => Err(io::Error::new(io::ErrorKind::NotFound, "there is no such file")),
+        Err(Error::NotFound) => {
+            Err(io::Error::new(io::ErrorKind::NotFound, "there is no such file"))
+        }
         Err(Error::OutsideRoot) => Err(outside()),
         Err(error) => Err(io::Error::other(format!("{error:?}"))),
     }
@@ -275,7 +299,8 @@ pub fn in_memory(content: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The files of a node, on the disk or archived in packs. No directory is packed while this value exists.
+/// The files of a node, on the disk or archived in packs. No directory is packed while this value
+/// exists.
 pub struct NodeFiles<'a> {
     root: Root,
     packs: &'a Packs,
@@ -283,7 +308,10 @@ pub struct NodeFiles<'a> {
 }
 
 /// Falls back to the packs (archives of small task directories) if the file is not on the disk.
-fn or_packed<T>(found: Result<T, Error>, packed: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+fn or_packed<T>(
+    found: Result<T, Error>,
+    packed: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, Error> {
     if matches!(found, Err(Error::NotFound)) { packed() } else { found }
 }
 
@@ -303,7 +331,10 @@ impl<'a> NodeFiles<'a> {
             let item = Some(self.packs.item(path)?)
                 .filter(|item| !item.properties.directory)
                 .ok_or(Error::NotFound)?;
-            Ok((in_memory(&item.content).map_err(|error| Error::Io(error.to_string()))?, item.properties))
+            Ok((
+                in_memory(&item.content).map_err(|error| Error::Io(error.to_string()))?,
+                item.properties,
+            ))
         })
     }
 
@@ -349,13 +380,15 @@ impl Root {
     }
 
     fn open_named(&self, path: &[u8], flags: OFlags) -> Result<OwnedFd, Error> {
-        // Refuse every `..`, although the kernel would allow it inside the root: no client needs it.
+        // Refuse every `..`, although the kernel would allow it inside the root: no client needs
+        // it.
         if path.starts_with(b"/") || path.split(|byte| *byte == b'/').any(|part| part == b"..") {
             return Err(Error::OutsideRoot);
         }
         let path = if path.is_empty() { b"." } else { path };
         let open = |directory: &OwnedFd, path: &[u8], flags| {
-            open_beneath(directory.as_fd(), Path::new(OsStr::from_bytes(path)), flags).map_err(refuse)
+            open_beneath(directory.as_fd(), Path::new(OsStr::from_bytes(path)), flags)
+                .map_err(refuse)
         };
         let Some((task, rest)) = below_task(path) else { return open(&self.0, path, flags) };
         // A task's symlinks must not reach another task's files.
@@ -365,10 +398,13 @@ impl Root {
             return Ok(file);
         }
         match rights::owner(&fstat(&task).map_err(refuse)?) {
-            // Another user's file may be a hard link to a secret, so check that the task could read it.
+            // Another user's file may be a hard link to a secret, so check that the task could read
+            // it.
             Some(owner) if fstat(&file).map_err(refuse)?.st_uid != owner.user => {
                 let opened = acting_as(owner, || open(&task, rest, flags));
-                opened.map_err(|error| Error::Io(error.to_string()))?.map_err(|_| Error::OutsideRoot)
+                opened
+                    .map_err(|error| Error::Io(error.to_string()))?
+                    .map_err(|_| Error::OutsideRoot)
             }
             _ => Ok(file),
         }
@@ -420,7 +456,9 @@ fn properties(stat: &Stat) -> Properties {
     Properties {
         directory,
         length: if directory { 0 } else { u64::try_from(stat.st_size).unwrap_or(0) },
-        modified: Timestamp(seconds.saturating_mul(1_000).saturating_add(stat.st_mtime_nsec / 1_000_000)),
+        modified: Timestamp(
+            seconds.saturating_mul(1_000).saturating_add(stat.st_mtime_nsec / 1_000_000),
+        ),
         mode: stat.st_mode,
     }
 }

@@ -1,4 +1,5 @@
-//! Runs tasks in a snapshot of their folder (`docs/development/decisions/0035-the-folder-comes-along.md`).
+//! Runs tasks in a snapshot of their folder
+//! (`docs/development/decisions/0035-the-folder-comes-along.md`).
 //!
 //! ```text
 //! <data dir>/folders/<boot>/layouts/<key>    a tree as files, once for each user (`layout`)
@@ -6,7 +7,8 @@
 //! <data dir>/folders/unsent/<name>           a stage whose attempt is gone, until its files are stored (`unsent`)
 //! ```
 //!
-//! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage with changes is never discarded unsent.
+//! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage
+//! with changes is never discarded unsent.
 
 mod changes;
 mod following;
@@ -45,7 +47,8 @@ use std::time::Duration;
 const LAYOUTS: &str = "layouts";
 const STAGES: &str = "stages";
 const UNSENT: &str = "unsent";
-/// An attempt that ends sooner than this has stored its files, and never waits for its record to be synced.
+/// An attempt that ends sooner than this has stored its files, and never waits for its record to be
+/// synced.
 const SYNC_RECORD_AFTER: Duration = Duration::from_millis(250);
 const FETCHES_AT_ONCE: usize = 8;
 
@@ -58,7 +61,8 @@ pub struct Folders {
     /// Why this machine cannot mount snapshots.
     pub obstacle: Option<String>,
     laying: Turns<String>,
-    /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is evicted.
+    /// Locked while an attempt claims its unpacked snapshots (layouts), and while a layout is
+    /// evicted.
     claims: Mutex<()>,
     schedule: tokio::sync::Mutex<unsent::UnsentSchedule>,
     /// How long the next hello may wait for unsent files to be stored.
@@ -122,9 +126,9 @@ impl Folders {
         } else {
             "it needs Linux 5.11, user namespaces or root, and its data folder on a local disk"
         };
-        let obstacle = tried
-            .err()
-            .map(|error| format!("its worker cannot mount an overlay ({}); {remedy}", error.kind()));
+        let obstacle = tried.err().map(|error| {
+            format!("its worker cannot mount an overlay ({}); {remedy}", error.kind())
+        });
 
         Folders {
             boot,
@@ -153,12 +157,14 @@ impl Folders {
         self.root.with_file_name(format!("old-{:016x}", rand::random::<u64>()))
     }
 
-    /// Moves a folder aside, so that its path is free at once. The next [`Folders::sweep`] removes the files.
+    /// Moves a folder aside, so that its path is free at once. The next [`Folders::sweep`] removes
+    /// the files.
     fn discard(&self, path: &Path) {
         let _ = fs::rename(path, self.discarded_name());
     }
 
-    /// Removes a stage whose files are stored. It is renamed first, because half of a stage would look like unsent files.
+    /// Removes a stage whose files are stored. It is renamed first, because half of a stage would
+    /// look like unsent files.
     fn remove_stored(&self, stage: &Stage) {
         let discarded = self.discarded_name();
         match fs::rename(&stage.0, &discarded) {
@@ -168,7 +174,8 @@ impl Folders {
         }
     }
 
-    /// Removes a stage in which the task wrote nothing. The removal frees hardly any space, so the next task does not wait for it.
+    /// Removes a stage in which the task wrote nothing. The removal frees hardly any space, so the
+    /// next task does not wait for it.
     fn remove_untouched(&self, stage: &Stage) {
         let discarded = self.discarded_name();
         match fs::rename(&stage.0, &discarded) {
@@ -179,7 +186,9 @@ impl Folders {
 
     /// Reads the list of the files with which the stage's attempt started. Blocking.
     fn base_of(&self, stage: &Stage) -> io::Result<Base> {
-        Base::of(&self.root.join(LAYOUTS).join(stage.layouts()?.first().ok_or(io::ErrorKind::NotFound)?))
+        Base::of(
+            &self.root.join(LAYOUTS).join(stage.layouts()?.first().ok_or(io::ErrorKind::NotFound)?),
+        )
     }
 
     /// The positions of the environments among these unpacked trees. Blocking.
@@ -188,7 +197,8 @@ impl Folders {
         (1..keys.len()).filter(|number| is_python_environment(&files(*number))).collect()
     }
 
-    /// Unpacks an attempt's snapshot and prepares its staging folder. The paths in `needed` stay visible to the attempt.
+    /// Unpacks an attempt's snapshot and prepares its staging folder. The paths in `needed` stay
+    /// visible to the attempt.
     pub async fn prepare(
         self: Arc<Self>,
         stage: Stage,
@@ -208,8 +218,10 @@ impl Folders {
             own.create(&keys).map(|()| keys)
         });
         let keys = claiming.await?;
-        futures::future::try_join_all(layouts.into_iter().map(|layout| self.lay_out(layout, retries)))
-            .await?;
+        futures::future::try_join_all(
+            layouts.into_iter().map(|layout| self.lay_out(layout, retries)),
+        )
+        .await?;
 
         let own = stage.clone();
         let planning = blocking(move || {
@@ -230,14 +242,21 @@ impl Folders {
             return Ok(());
         }
         let hold = store.cache().hold();
-        // Without room for a copy in the cache as well, the trees are streamed from a coordinator while they are unpacked.
-        let bytes = layout.contents.iter().map(|content| content.length).fold(0, u64::saturating_add);
+        // Without room for a copy in the cache as well, the trees are streamed from a coordinator
+        // while they are unpacked.
+        let bytes =
+            layout.contents.iter().map(|content| content.length).fold(0, u64::saturating_add);
         let has_room = crate::room::ask(fs::File::open(&all)?, bytes.saturating_mul(2)).is_ok();
         let cached = if has_room { layout.contents.clone() } else { Vec::new() };
-        let fetches =
-            stream::iter(cached).map(|content| retrying(retries, move || self.store.fetch_content(content)));
-        fetches.buffer_unordered(FETCHES_AT_ONCE).try_collect::<()>().await.map_err(io::Error::other)?;
-        // Move the guards into the thread, because the thread keeps running if the attempt is cancelled.
+        let fetches = stream::iter(cached)
+            .map(|content| retrying(retries, move || self.store.fetch_content(content)));
+        fetches
+            .buffer_unordered(FETCHES_AT_ONCE)
+            .try_collect::<()>()
+            .await
+            .map_err(io::Error::other)?;
+        // Move the guards into the thread, because the thread keeps running if the attempt is
+        // cancelled.
         blocking(move || {
             let _kept = (turn, hold);
             layout.make(&all, |content| store.remote_reader(content))
@@ -245,7 +264,8 @@ impl Folders {
         .await
     }
 
-    /// Evicts the least recently used unpacked snapshots, down to `bytes_max`. Returns the remaining size in bytes. Blocking.
+    /// Evicts the least recently used unpacked snapshots, down to `bytes_max`. Returns the
+    /// remaining size in bytes. Blocking.
     pub fn sweep(&self, bytes_max: u64) -> u64 {
         let claims = self.claims.lock();
         let used: BTreeSet<PathBuf> = paths_in(&self.root.join(STAGES))
@@ -271,7 +291,10 @@ impl Folders {
             let removed = fs::remove_dir(path.join(STAGES));
             removed.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
         };
-        self.boots().filter(|path| *path != self.root).filter(has_no_stage).for_each(|path| remove(&path));
+        self.boots()
+            .filter(|path| *path != self.root)
+            .filter(has_no_stage)
+            .for_each(|path| remove(&path));
         crate::user_process::end_idle();
         kept
     }

@@ -1,9 +1,11 @@
-//! The operator's commands on a worker: the health check, and the prolog and epilog of tasks. The leader hears of each failure, and decides
-//! about drains.
+//! The operator's commands on a worker: the health check, and the prolog and epilog of tasks. The
+//! leader hears of each failure, and decides about drains.
 //!
-//! A worker that starts first runs the epilogs of lost attempts, then the health check. Its nodes become ready only after that.
+//! A worker that starts first runs the epilogs of lost attempts, then the health check. Its nodes
+//! become ready only after that.
 //!
-//! Hooks run as the worker's user, often root. So they get the worker's environment, never the job's, which the job's owner controls.
+//! Hooks run as the worker's user, often root. So they get the worker's environment, never the
+//! job's, which the job's owner controls.
 
 mod owed;
 
@@ -34,7 +36,8 @@ pub struct Hooks {
     pub health_check_every: Option<Duration>,
     pub prolog: Option<String>,
     pub epilog: Option<String>,
-    /// Reboots the machine. There is no default, so only a worker that was given this command can do so.
+    /// Reboots the machine. There is no default, so only a worker that was given this command can
+    /// do so.
     pub reboot: Option<String>,
 }
 
@@ -96,7 +99,8 @@ impl HookRunner {
         }
     }
 
-    /// Runs the epilogs of lost attempts, and then the health checks. `adopted` has the keys of the attempts that the keeper still has.
+    /// Runs the epilogs of lost attempts, and then the health checks. `adopted` has the keys of the
+    /// attempts that the keeper still has.
     pub(crate) async fn run(self: Arc<Self>, adopted: BTreeSet<String>) {
         let lost = self.owed.attempts().filter(|attempt| !adopted.contains(attempt));
         join_all(lost.map(|attempt| self.run_lost_epilog(attempt))).await;
@@ -118,7 +122,8 @@ impl HookRunner {
         }
     }
 
-    /// Runs the health check, if there is one. A caller that finds a check running waits for that one.
+    /// Runs the health check, if there is one. A caller that finds a check running waits for that
+    /// one.
     async fn check(&self) {
         let Ok(mut passes) = self.passes.try_lock() else {
             drop(self.passes.lock().await);
@@ -136,7 +141,8 @@ impl HookRunner {
 
         *passes = passes.saturating_add(1);
         self.health.send_replace(Health::Good);
-        // Report every time: only the leader knows whether an earlier worker's check drained the machine.
+        // Report every time: only the leader knows whether an earlier worker's check drained the
+        // machine.
         if *passes >= PASSES_TO_RECOVER {
             self.report(HookReport::Healthy);
         }
@@ -155,7 +161,8 @@ impl HookRunner {
         let _ = self.health.subscribe().wait_for(|health| *health != Health::Unknown).await;
     }
 
-    /// Whether a new task has to wait for [`HookRunner::is_healthy`] and [`HookRunner::run_prolog`].
+    /// Whether a new task has to wait for [`HookRunner::is_healthy`] and
+    /// [`HookRunner::run_prolog`].
     pub(crate) fn delays_tasks(&self) -> bool {
         self.hooks.prolog.is_some() || self.has_epilog() || *self.health.borrow() != Health::Good
     }
@@ -164,7 +171,8 @@ impl HookRunner {
         self.hooks.epilog.is_some()
     }
 
-    /// Whether a task may start. A failed check is repeated first, because an operator may have repaired and resumed the machine since.
+    /// Whether a task may start. A failed check is repeated first, because an operator may have
+    /// repaired and resumed the machine since.
     pub(crate) async fn is_healthy(&self) -> bool {
         if *self.health.borrow() != Health::Good {
             self.check().await;
@@ -172,7 +180,8 @@ impl HookRunner {
         *self.health.borrow() == Health::Good
     }
 
-    /// Runs the prolog, if there is one, and returns whether it passed. The attempt needs its epilog from now on.
+    /// Runs the prolog, if there is one, and returns whether it passed. The attempt needs its
+    /// epilog from now on.
     pub(crate) async fn run_prolog(&self, attempt: String, task: TaskKey, job: &HookJob) -> bool {
         if self.has_epilog() {
             let owed = self.owed.clone();
@@ -181,7 +190,9 @@ impl HookRunner {
         }
 
         let Some(command) = &self.hooks.prolog else { return true };
-        let Err(how) = hook::run(command, &job.variables(), TASK_HOOK_LIMIT).await else { return true };
+        let Err(how) = hook::run(command, &job.variables(), TASK_HOOK_LIMIT).await else {
+            return true;
+        };
         self.report(HookReport::PrologFailed { task, reason: format!("its prolog {how}") });
         false
     }
@@ -199,7 +210,8 @@ impl HookRunner {
         self.has_epilog() && self.owed.contains(attempt)
     }
 
-    /// Runs the epilog, if there is one. A failure drains the machine only if the epilog `must_pass`.
+    /// Runs the epilog, if there is one. A failure drains the machine only if the epilog
+    /// `must_pass`.
     pub(crate) async fn run_epilog(&self, attempt: &str, job: &HookJob, must_pass: bool) {
         let Some(command) = &self.hooks.epilog else { return };
         if let Err(how) = hook::run(command, &job.variables(), TASK_HOOK_LIMIT).await {

@@ -1,4 +1,5 @@
-//! The host loop, which connects the keeper, the nodes and the leader, and the supervisor that restarts the loop.
+//! The host loop, which connects the keeper, the nodes and the leader, and the supervisor that
+//! restarts the loop.
 //!
 //! ```text
 //!  HostSupervisor (thread) ── generation ──► Host loop ── NodeActor × n ── AttemptActor × m
@@ -6,11 +7,12 @@
 //!                              SessionTask ───┘    └─── keeper's events
 //! ```
 //!
-//! A **generation** is everything that lives as long as one connection to the keeper. A lost keeper connection, or a
-//! panic in the loop or in a node, drops the whole generation, and the next is rebuilt from the keeper and the disk. Running processes are
-//! adopted with their context; ended ones are collected and reported. Queued tasks and unfinished downloads are missing from the inventory,
-//! so the leader hands them out again. A restart of the worker, a fault in it and an upgrade therefore all work the same way. Failures back
-//! off from 0.1 to 30 s.
+//! A **generation** is everything that lives as long as one connection to the keeper. A lost keeper
+//! connection, or a panic in the loop or in a node, drops the whole generation, and the next is
+//! rebuilt from the keeper and the disk. Running processes are adopted with their context; ended
+//! ones are collected and reported. Queued tasks and unfinished downloads are missing from the
+//! inventory, so the leader hands them out again. A restart of the worker, a fault in it and an
+//! upgrade therefore all work the same way. Failures back off from 0.1 to 30 s.
 
 mod config;
 mod inputs;
@@ -43,7 +45,9 @@ use crate::{condition, load};
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
 use inputs::{HostInput, HostInputs};
-use lote_shared::model::{AttemptRef, BootId, GPU_PERCENT, Grant, NodeKey, Others, Timestamp, Usage};
+use lote_shared::model::{
+    AttemptRef, BootId, GPU_PERCENT, Grant, NodeKey, Others, Timestamp, Usage,
+};
 use lote_shared::network::Network;
 use lote_shared::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, Part, Welcome};
 use lote_shared::protocol::session::LeaseClock;
@@ -63,7 +67,8 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// If the worker's actors ran this long before failing, the restart back-off is reset.
 const GOOD_AFTER: Duration = Duration::from_secs(60);
 const SESSION_EVENTS_MAX: usize = 256;
-/// The pause before a keeper that was shut down gets a successor. If the whole machine goes down, the worker is stopped meanwhile.
+/// The pause before a keeper that was shut down gets a successor. If the whole machine goes down,
+/// the worker is stopped meanwhile.
 const AFTER_SHUTDOWN: Duration = Duration::from_secs(3);
 
 /// A request from the `Worker` handle to the supervisor thread.
@@ -89,7 +94,8 @@ enum GenerationEnd {
     Failed(String),
 }
 
-/// Starts the worker's actors, restarts them after a failure, and holds the state that survives those restarts.
+/// Starts the worker's actors, restarts them after a failure, and holds the state that survives
+/// those restarts.
 pub(crate) struct Supervisor {
     pub config: WorkerConfig,
     pub network: Network,
@@ -102,7 +108,8 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs the worker's actors, restarting them after each failure, until asked to stop. Blocks its thread.
+    /// Runs the worker's actors, restarting them after each failure, until asked to stop. Blocks
+    /// its thread.
     pub fn run(mut self) {
         let clock = Clock::new();
         let lease = Arc::new(Mutex::new(LeaseClock::new()));
@@ -112,7 +119,12 @@ impl Supervisor {
             let began_ms = clock.now().ms;
             let generation = || {
                 let system = actix_rt::System::new();
-                system.block_on(self.generation(back_off, clock.clone(), Arc::clone(&lease), &mut succession))
+                system.block_on(self.generation(
+                    back_off,
+                    clock.clone(),
+                    Arc::clone(&lease),
+                    &mut succession,
+                ))
             };
             let end = catch_unwind(AssertUnwindSafe(generation));
             self.roots.clear();
@@ -129,10 +141,16 @@ impl Supervisor {
                 Ok(GenerationEnd::Failed(reason)) => reason,
                 Err(_) => "the host's loop panicked".to_owned(),
             };
-            tracing::error!(reason, "the worker's actors failed and are restarted; tasks keep running");
+            tracing::error!(
+                reason,
+                "the worker's actors failed and are restarted; tasks keep running"
+            );
             let good = Duration::from_millis(clock.now().ms.saturating_sub(began_ms)) > GOOD_AFTER;
-            back_off =
-                if good || back_off.is_zero() { BACK_OFF_FIRST } else { (back_off * 2).min(BACK_OFF_MAX) };
+            back_off = if good || back_off.is_zero() {
+                BACK_OFF_FIRST
+            } else {
+                (back_off * 2).min(BACK_OFF_MAX)
+            };
         }
     }
 
@@ -156,16 +174,26 @@ impl Supervisor {
                 Ok(connection) => connection,
                 Err(error) => return GenerationEnd::Failed(error.to_string()),
             },
-            // Finish connecting: a keeper may just have been started and would otherwise keep running.
+            // Finish connecting: a keeper may just have been started and would otherwise keep
+            // running.
             control = self.control.recv() => return given_up(control, async { Ok(connecting.await?.0) }).await,
         };
         let KeeperConnection {
-            boot, is_shutting_down, running, exited, told, features, link, events, ..
+            boot,
+            is_shutting_down,
+            running,
+            exited,
+            told,
+            features,
+            link,
+            events,
+            ..
         } = connection;
         let task_users = self.config.task_users.unwrap_or(TaskUsers::Worker);
         if task_users != TaskUsers::Worker && !features.credentials {
             return GenerationEnd::Failed(
-                "the keeper is of a build before the first release, and would run tasks as root; end it"
+                "the keeper is of a build before the first release, and would run tasks as root; \
+                 end it"
                     .to_owned(),
             );
         }
@@ -173,7 +201,8 @@ impl Supervisor {
         let home = self.store.home();
         let store = Arc::new(self.store.clone());
         let outgoing = Outgoing::new();
-        let hooks = HookRunner::new(self.config.hooks.clone(), &self.config.data_dir, outgoing.clone());
+        let hooks =
+            HookRunner::new(self.config.hooks.clone(), &self.config.data_dir, outgoing.clone());
         let context = Arc::new(HostContext {
             name: self.config.name.clone(),
             program: self
@@ -213,7 +242,8 @@ impl Supervisor {
         }
         #[expect(
             clippy::disallowed_methods,
-            reason = "a node sends one signal, its last word, so there are never more of them than nodes"
+            reason = "a node sends one signal, its last word, so there are never more of them \
+                      than nodes"
         )]
         let (signal_sender, signals) = mpsc::unbounded_channel();
         let (session_sender, session) = mpsc::channel(SESSION_EVENTS_MAX);
@@ -234,7 +264,9 @@ impl Supervisor {
             running.iter().map(|one| &*one.key).chain(adopted_exits.map(|(exit, _)| &*exit.key)),
         );
         if let Err(error) = host.load(running, exited) {
-            return GenerationEnd::Failed(format!("the nodes' directories cannot be read: {error}"));
+            return GenerationEnd::Failed(format!(
+                "the nodes' directories cannot be read: {error}"
+            ));
         }
         if is_shutting_down {
             host.begin_shutdown();
@@ -242,8 +274,10 @@ impl Supervisor {
         for event in told {
             host.on_keeper(event);
         }
-        let watch =
-            load::LoadReporter { outgoing: context.outgoing.clone(), data_dir: context.data_dir.clone() };
+        let watch = load::LoadReporter {
+            outgoing: context.outgoing.clone(),
+            data_dir: context.data_dir.clone(),
+        };
         actix_rt::spawn(watch.run());
         actix_rt::spawn(condition::report(Arc::clone(&context), self.roots.clone()));
         actix_rt::spawn(condition::share_cores(Arc::clone(&context)));
@@ -276,9 +310,11 @@ struct Host {
     context: Arc<HostContext>,
     roots: Roots,
     nodes: BTreeMap<NodeKey, Node>,
-    /// Nodes that cannot start yet, because an earlier node's directory of the same name is still being deleted.
+    /// Nodes that cannot start yet, because an earlier node's directory of the same name is still
+    /// being deleted.
     waiting: Vec<NodeGrant>,
-    /// The channel for nodes to report their end. It can be unbounded, because each node sends at most once.
+    /// The channel for nodes to report their end. It can be unbounded, because each node sends at
+    /// most once.
     signals: mpsc::UnboundedSender<NodeExit>,
     inputs: HostInputs,
     rebooter: Option<Rebooter>,
@@ -295,7 +331,9 @@ impl Host {
         let mut adopted: BTreeMap<NodeKey, Vec<(AttemptName, Adopted)>> = BTreeMap::new();
         let mut held: Vec<(String, Vec<u8>, Option<Exit>)> =
             running.into_iter().map(|running| (running.key, running.context, None)).collect();
-        held.extend(exited.into_iter().map(|(exit, context)| (exit.key.clone(), context, Some(exit))));
+        held.extend(
+            exited.into_iter().map(|(exit, context)| (exit.key.clone(), context, Some(exit))),
+        );
 
         let directory = self.config.data_dir.join("nodes");
         std::fs::create_dir_all(&directory)?;
@@ -323,8 +361,10 @@ impl Host {
                 Some((node, name, subject, started_ms))
             });
             let Some((node, name, subject, started_ms)) = subject else {
-                // End and discard an attempt that cannot be adopted: its node is unknown, or its exit is from an earlier keeper.
-                self.context.ask_keeper(Request::End { key: key.clone(), grace_ms: self.context.grace_ms });
+                // End and discard an attempt that cannot be adopted: its node is unknown, or its
+                // exit is from an earlier keeper.
+                self.context
+                    .ask_keeper(Request::End { key: key.clone(), grace_ms: self.context.grace_ms });
                 self.context.ask_keeper(Request::Acknowledge { key });
                 continue;
             };
@@ -334,7 +374,8 @@ impl Host {
             let started = Now { ms: started_ms, time };
             adopted.entry(node).or_default().push((name, Adopted { subject, started, end }));
         }
-        let keys = adopted.iter().flat_map(|(node, all)| all.iter().map(|(name, _)| key(*node, *name)));
+        let keys =
+            adopted.iter().flat_map(|(node, all)| all.iter().map(|(name, _)| key(*node, *name)));
         actix_rt::spawn(Arc::clone(&self.context.hooks).run(keys.collect()));
         for (node, (journal, found)) in found {
             let adopted = adopted.remove(&node).unwrap_or_default();
@@ -362,8 +403,10 @@ impl Host {
     ) {
         let context = Arc::clone(&self.context);
         let roots = self.roots.clone();
-        let actor = NodeActor::new(context, made, journal, adopted, self.signals.clone(), roots).start();
-        self.nodes.insert(grant.node, Node { actor, node_id: grant.node_id.clone(), leaving: false });
+        let actor =
+            NodeActor::new(context, made, journal, adopted, self.signals.clone(), roots).start();
+        self.nodes
+            .insert(grant.node, Node { actor, node_id: grant.node_id.clone(), leaving: false });
     }
 
     async fn run(
@@ -435,12 +478,18 @@ impl Host {
                 if let Some((number, AttemptName::Task(attempt))) = parse_key(&key)
                     && let Some(node) = self.nodes.get(&number)
                 {
-                    if let Some(load) = self.context.machine.gpus().mean_load_of((number, attempt.task)) {
-                        let members =
-                            Others::new([(GPU_PERCENT.to_owned(), load.into())].into_iter().collect());
+                    if let Some(load) =
+                        self.context.machine.gpus().mean_load_of((number, attempt.task))
+                    {
+                        let members = Others::new(
+                            [(GPU_PERCENT.to_owned(), load.into())].into_iter().collect(),
+                        );
                         signal(&node.actor, ToNode::Result { attempt, members });
                     }
-                    signal(&node.actor, ToNode::Used { attempt, usage: known_usage(usage), peak_mib });
+                    signal(
+                        &node.actor,
+                        ToNode::Used { attempt, usage: known_usage(usage), peak_mib },
+                    );
                 }
                 return;
             }
@@ -448,13 +497,18 @@ impl Host {
                 if let Some((node, AttemptName::Task(attempt))) = parse_key(&key)
                     && let Some(node) = self.nodes.get(&node)
                 {
-                    signal(&node.actor, ToNode::Result { attempt, members: members.as_str().into() });
+                    signal(
+                        &node.actor,
+                        ToNode::Result { attempt, members: members.as_str().into() },
+                    );
                 }
                 return;
             }
             Event::Exited(exit) => (exit.key.clone(), self.end_of(&exit)),
             Event::ShuttingDown => return self.begin_shutdown(),
-            Event::NotSpawned { key, error, message } => (key, ProcessEnd::NotSpawned { error, message }),
+            Event::NotSpawned { key, error, message } => {
+                (key, ProcessEnd::NotSpawned { error, message })
+            }
             Event::Hello { .. }
             | Event::KnowsMore
             | Event::KnowsTerms
@@ -537,7 +591,9 @@ impl Host {
             rebooter.report();
         }
         self.context.outgoing.push(HostMessage::Survey(condition::survey(&self.context)));
-        self.context.outgoing.push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
+        self.context
+            .outgoing
+            .push(HostMessage::Condition(condition::now(&self.context, &self.roots)));
         let keep: Arc<BTreeSet<AttemptRef>> = Arc::new(welcome.keep.into_iter().collect());
         for node in self.nodes.values() {
             signal(&node.actor, ToNode::Session { keep: Arc::clone(&keep), restarted });
@@ -600,8 +656,9 @@ impl Host {
         let directory = self.context.node_directory(&grant.node_id);
         let journal = crate::removal::remove_tree(&directory)
             .and_then(|()| NodeJournal::create(&directory, self.context.boot, &grant));
-        let journal =
-            journal.map_err(|error| tracing::error!(%error, "could not write the journal of a node")).ok();
+        let journal = journal
+            .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))
+            .ok();
         let made = NodeMachine::grant(grant.clone(), self.context.clock.now());
         self.start_node(&grant, made, journal, Vec::new());
     }
@@ -621,7 +678,11 @@ fn known_usage(usage: wire::Usage) -> Usage {
 }
 
 /// Rebuilds an attempt's task and start time from the data saved with the keeper.
-fn subject(name: AttemptName, kept: SavedAttempt, grant: &NodeGrant) -> Option<(AttemptSubject, u64)> {
+fn subject(
+    name: AttemptName,
+    kept: SavedAttempt,
+    grant: &NodeGrant,
+) -> Option<(AttemptSubject, u64)> {
     let task = |attempt, job, launch: released::TaskLaunch, part| {
         let launch = launch.join(part, Grant::default());
         (launch.attempt == attempt)

@@ -5,7 +5,8 @@
 //!          nodes/<node>/stdout.txt          of the node's start task
 //! ```
 //!
-//! Empty files are skipped. A name that is already taken gets a numeric suffix, because tests reuse names.
+//! Empty files are skipped. A name that is already taken gets a numeric suffix, because tests reuse
+//! names.
 
 use crate::files::open_below;
 use crate::logs::{self, NAMES};
@@ -34,10 +35,12 @@ pub fn keep_all(data_dir: &Path, folder: &Path) {
     }
 }
 
-/// Returns the path for a directory's copied logs. Omits `job-1`, because only the jobs of schedules have several runs.
+/// Returns the path for a directory's copied logs. Omits `job-1`, because only the jobs of
+/// schedules have several runs.
 fn name(place: &Path, node: &str) -> PathBuf {
     match place.strip_prefix("workitems") {
-        Ok(task) => Path::new("tasks").join(task.iter().filter(|part| *part != "job-1").collect::<PathBuf>()),
+        Ok(task) => Path::new("tasks")
+            .join(task.iter().filter(|part| *part != "job-1").collect::<PathBuf>()),
         Err(_) => Path::new("nodes").join(node),
     }
 }

@@ -1,4 +1,5 @@
-//! The folders in which tasks have run on this machine. If tasks can no longer enter one, the machine has probably lost a mount.
+//! The folders in which tasks have run on this machine. If tasks can no longer enter one, the
+//! machine has probably lost a mount.
 //!
 //! Mounts go missing at a reboot, so the folders are kept on disk, as hashes.
 
@@ -29,8 +30,9 @@ impl KnownFolders {
     pub fn open(data_dir: &Path) -> KnownFolders {
         let file = data_dir.join("known-folders");
         let mut bytes = Vec::new();
-        let _ = File::open(&file)
-            .and_then(|file| file.take((FOLDERS_MAX * size_of::<Hash>()) as u64).read_to_end(&mut bytes));
+        let _ = File::open(&file).and_then(|file| {
+            file.take((FOLDERS_MAX * size_of::<Hash>()) as u64).read_to_end(&mut bytes)
+        });
         KnownFolders { file, hashes: Mutex::new(bytes.as_chunks().0.iter().copied().collect()) }
     }
 

@@ -3,11 +3,15 @@
 //! * [`keeper`]: the small process that owns task processes and outlives this one.
 //! * [`attempt`]: one run of a task, from its directory to its report.
 //! * [`node`]: a share of the host's resources granted to a pool: slots, start task, directories.
-//! * [`host`]: connects the keeper, the nodes and the session with the leader, and restarts them together after a failure.
-//! * [`folders`]: runs tasks in a snapshot of their folder, and copies their changed files back to that folder.
+//! * [`host`]: connects the keeper, the nodes and the session with the leader, and restarts them
+//!   together after a failure.
+//! * [`folders`]: runs tasks in a snapshot of their folder, and copies their changed files back to
+//!   that folder.
 //! * [`swarm`]: transfers content from host to host.
-//! * [`files`]: reads the nodes' files for the API; [`logs`] and [`logins`]: handle its log and login requests.
-//! * [`terminals`]: the terminals of `lote shell` tasks; [`tunnel`]: connections to those terminals and to ports of this machine.
+//! * [`files`]: reads the nodes' files for the API; [`logs`] and [`logins`]: handle its log and
+//!   login requests.
+//! * [`terminals`]: the terminals of `lote shell` tasks; [`tunnel`]: connections to those terminals
+//!   and to ports of this machine.
 //! * [`users`]: the users that tasks run as, and the ownership of files.
 //!
 //! ```text
@@ -67,7 +71,9 @@ use host::{Control, Supervisor};
 use logins::Logins;
 use logs::LogUploads;
 use lote_shared::chunks::{self, ChunkStore};
-use lote_shared::model::{CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL};
+use lote_shared::model::{
+    CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL,
+};
 use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
 use lote_shared::protocol::files::LOGINS_LABEL;
 use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
@@ -87,7 +93,8 @@ use tunnel::TunnelTargets;
 use users::TaskUsers;
 use users::people::Desk;
 
-/// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would be too much on a large shared disk.
+/// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
+/// be too much on a large shared disk.
 pub const RESERVED_DISK_MAX: u64 = 4 << 30;
 
 #[derive(Debug, thiserror::Error)]
@@ -117,18 +124,22 @@ pub struct WorkerConfig {
     pub data_dir: PathBuf,
     /// The host's display name.
     pub name: String,
-    /// The coordinators to try in turn until one accepts this host. Coordinators saved in the data directory are tried too.
+    /// The coordinators to try in turn until one accepts this host. Coordinators saved in the data
+    /// directory are tried too.
     pub coordinators: Vec<Coordinator>,
     pub capacity: HostCapacity,
-    /// The program and first arguments that start the keeper; `--dir <data dir>/keeper` is appended.
+    /// The program and first arguments that start the keeper; `--dir <data dir>/keeper` is
+    /// appended.
     pub keeper_command: Vec<OsString>,
-    /// The network address at which this host's tasks can be reached; shown as the address of its nodes.
+    /// The network address at which this host's tasks can be reached; shown as the address of its
+    /// nodes.
     pub address: address::AnnouncedAddress,
     /// The ports at which the other machines of a job reach this one.
     pub step_ports: PortRange,
     /// Where to listen for peers; empty = only dial.
     pub listen: Vec<Multiaddr>,
-    /// The machine's resources, for tasks that request more than slots (such as cores or memory). Shared by all workers in one process.
+    /// The machine's resources, for tasks that request more than slots (such as cores or memory).
+    /// Shared by all workers in one process.
     pub shares: machine::Machine,
     /// Whether coordinators are looked for on the local network.
     pub discover: bool,
@@ -146,41 +157,49 @@ pub struct WorkerConfig {
     pub retries: Retries,
     /// `USER` and `LOGNAME` of tasks that run as the worker's user.
     pub user: String,
-    /// The users that tasks may run as; `None`: their own users if the worker is root, else the worker's user.
+    /// The users that tasks may run as; `None`: their own users if the worker is root, else the
+    /// worker's user.
     pub task_users: Option<TaskUsers>,
-    /// Whether tasks that the local root user submits with `--here` run as root. Set it only for `lote up`: elsewhere the
-    /// owner of the cluster's account may not be root on this machine.
+    /// Whether tasks that the local root user submits with `--here` run as root. Set it only for
+    /// `lote up`: elsewhere the owner of the cluster's account may not be root on this machine.
     pub serves_root: bool,
     /// The port of the machine's SSH server, if users may log in to nodes.
     pub login_port: Option<u16>,
-    /// The free disk space below which nodes take no tasks (`AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`). 0 = a tenth of the disk,
-    /// at most [`RESERVED_DISK_MAX`].
+    /// The free disk space below which nodes take no tasks
+    /// (`AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`). 0 = a tenth of the disk, at most
+    /// [`RESERVED_DISK_MAX`].
     pub reserved_disk_bytes: u64,
     /// The maximum size of the chunk cache; `None` = [`cache::default_size`].
     pub cache_bytes: Option<u64>,
-    /// The directory to which task logs are copied before their task or node is deleted; see [`kept_logs`].
+    /// The directory to which task logs are copied before their task or node is deleted; see
+    /// [`kept_logs`].
     pub kept_logs: Option<PathBuf>,
     pub hooks: hooks::Hooks,
 }
 
-/// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running under the keeper
-/// until the lease expires, and a worker started on the same directory adopts them.
+/// A running worker. Dropping it without [`Worker::shutdown`] acts like a crash: tasks keep running
+/// under the keeper until the lease expires, and a worker started on the same directory adopts
+/// them.
 pub struct Worker {
     control: mpsc::Sender<Control>,
     thread: Option<JoinHandle<()>>,
     network: Network,
-    /// The background tasks that limit the size of the chunk cache and store unsent results; aborted when the worker is dropped.
+    /// The background tasks that limit the size of the chunk cache and store unsent results;
+    /// aborted when the worker is dropped.
     _sweeper: JoinSet<()>,
     desks: Vec<Desk>,
 }
 
 impl Worker {
-    /// Starts the keeper, if none runs, and the session with a coordinator. Returns at once; the worker continues on its
-    /// own thread. Must be called on a tokio runtime, which runs the network.
+    /// Starts the keeper, if none runs, and the session with a coordinator. Returns at once; the
+    /// worker continues on its own thread. Must be called on a tokio runtime, which runs the
+    /// network.
     ///
-    /// The coordinators must admit this host's peer id ([`Worker::peer`], the id of [`WorkerConfig::identity`]).
+    /// The coordinators must admit this host's peer id ([`Worker::peer`], the id of
+    /// [`WorkerConfig::identity`]).
     ///
-    /// The future is boxed so that the transfer code is compiled only here, and not again in every crate that starts a worker.
+    /// The future is boxed so that the transfer code is compiled only here, and not again in every
+    /// crate that starts a worker.
     pub fn start(config: WorkerConfig) -> BoxFuture<'static, Result<Worker, Error>> {
         Box::pin(Worker::open(config))
     }
@@ -189,18 +208,21 @@ impl Worker {
         config.check()?;
         let unusable = |path: PathBuf| move |source| Error::DataDir { path, source };
         std::fs::create_dir_all(&config.data_dir).map_err(unusable(config.data_dir.clone()))?;
-        config.data_dir = config.data_dir.canonicalize().map_err(unusable(config.data_dir.clone()))?;
+        config.data_dir =
+            config.data_dir.canonicalize().map_err(unusable(config.data_dir.clone()))?;
         if config.data_dir.to_str().is_none() {
             return Err(Error::Config("the data directory's name must be UTF-8"));
         }
         let users = TaskUsers::choose(config.task_users, &config.data_dir).map_err(Error::Users)?;
         if users != TaskUsers::Worker {
-            // Task users must be able to read most of a node's files, whatever umask the worker was started with.
+            // Task users must be able to read most of a node's files, whatever umask the worker was
+            // started with.
             rustix::process::umask(Mode::WGRP | Mode::WOTH);
         }
         // Users who log in over SSH must also be able to traverse the data directory.
         let is_entered = users != TaskUsers::Worker || config.login_port.is_some();
-        users::rights::open_host(&config.data_dir, is_entered).map_err(unusable(config.data_dir.clone()))?;
+        users::rights::open_host(&config.data_dir, is_entered)
+            .map_err(unusable(config.data_dir.clone()))?;
         config.task_users = Some(users);
         let disk = rustix::fs::statvfs(&config.data_dir)
             .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))
@@ -215,13 +237,17 @@ impl Worker {
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
         let id = match config.machine.is_empty() {
             true => lote_shared::machine::kernel(),
-            // Leave the host name out of the id for `lote up`, so that the id survives renaming the machine.
+            // Leave the host name out of the id for `lote up`, so that the id survives renaming the
+            // machine.
             false if config.serves_root => config.machine.clone(),
             false => lote_shared::machine::with_name(&config.machine),
         };
         let machine = Machine { id, has: config.shares.has() };
         config.capacity.labels.push(machine.label());
-        config.capacity.labels.push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
+        config
+            .capacity
+            .labels
+            .push((CONTAINERS_LABEL.to_owned(), attempt::container::runtime_name()));
         config.capacity.labels.push((USERS_LABEL.to_owned(), users.name().to_owned()));
         if users == TaskUsers::Worker {
             let own = format!("{} {}", rustix::process::geteuid().as_raw(), config.user);
@@ -229,12 +255,17 @@ impl Worker {
         }
         if let Some(port) = config.login_port {
             if !rustix::process::geteuid().is_root() {
-                return Err(Error::Users("--node-users needs a worker that runs as root".to_owned()));
+                return Err(Error::Users(
+                    "--node-users needs a worker that runs as root".to_owned(),
+                ));
             }
             config.capacity.labels.push((LOGINS_LABEL.to_owned(), port.to_string()));
         }
         if sendmail::find().is_some() {
-            config.capacity.labels.push((lote_shared::spec::slurm::mail::LABEL.to_owned(), String::new()));
+            config
+                .capacity
+                .labels
+                .push((lote_shared::spec::slurm::mail::LABEL.to_owned(), String::new()));
         }
         let identity = match config.identity.clone() {
             Some(identity) => identity,
@@ -258,9 +289,12 @@ impl Worker {
             }
         }
         let network = network::Config::new(identity, config.listen.clone());
-        let network = Network::start(network::Config { discover: config.discover, ..network }).await?;
-        let coordinators = Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
-        // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user of the machine could become root.
+        let network =
+            Network::start(network::Config { discover: config.discover, ..network }).await?;
+        let coordinators =
+            Coordinators::open(&config.data_dir, network.clone(), &config.coordinators);
+        // Offer no keyless access if a local cluster (`lote up`) runs all tasks as root: every user
+        // of the machine could become root.
         let is_open = users != TaskUsers::Worker || !is_alone;
         if rustix::process::geteuid().is_root() && is_open {
             match Desk::of_people(network.clone(), coordinators.clone()) {
@@ -276,7 +310,8 @@ impl Worker {
         let idle = config.transfers.idle;
         let swarm = Swarm::new(network.clone(), cache.clone(), config.rates.clone(), idle);
         tokio::spawn(swarm.clone().serve(network.accept(Protocol::Swarm)?));
-        let store = OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
+        let store =
+            OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
         let folders = Arc::new(Folders::open(&config.data_dir, store.clone()));
         let mut sweeper = JoinSet::new();
         sweeper.spawn(cache::keep(store.cache().clone(), Arc::clone(&folders), cache_bytes));
@@ -329,8 +364,8 @@ impl Worker {
         self.network.peer()
     }
 
-    /// Ends every task within `grace` and stops the keeper. The tasks are reported as lost, so they run again elsewhere
-    /// without using up a retry.
+    /// Ends every task within `grace` and stops the keeper. The tasks are reported as lost, so they
+    /// run again elsewhere without using up a retry.
     pub async fn shutdown(mut self, grace: Duration) {
         let (done, stopped) = oneshot::channel();
         if self.control.send(Control::Stop { grace, done }).await.is_ok() {
@@ -342,14 +377,16 @@ impl Worker {
         self.network.shutdown().await;
     }
 
-    /// Stops this worker because its machine shuts down. Each task gets its own grace period, and some time to store its results.
+    /// Stops this worker because its machine shuts down. Each task gets its own grace period, and
+    /// some time to store its results.
     pub async fn stop_with_machine(self) {
         // A worker whose thread has ended has nothing left to stop.
         let _ = self.control.send(Control::ShutDown).await;
         self.detach().await;
     }
 
-    /// Stops this worker but leaves its tasks running, as for an upgrade. The next worker on the same directory adopts them.
+    /// Stops this worker but leaves its tasks running, as for an upgrade. The next worker on the
+    /// same directory adopts them.
     pub async fn detach(mut self) {
         self.desks.drain(..).for_each(Desk::leave_for_successor);
         let (control, _) = mpsc::channel(1);

@@ -25,11 +25,15 @@ impl CpuTicks {
         Ok(CpuTicks::read(&std::fs::read_to_string("/proc/stat")?))
     }
 
-    /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal. User time includes guest time.
+    /// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and
+    /// steal. User time includes guest time.
     fn read(text: &str) -> CpuTicks {
         let line = text.lines().next().and_then(|line| line.strip_prefix("cpu "));
-        let numbers =
-            line.unwrap_or_default().split_whitespace().take(8).map_while(|number| number.parse().ok());
+        let numbers = line
+            .unwrap_or_default()
+            .split_whitespace()
+            .take(8)
+            .map_while(|number| number.parse().ok());
         let numbers: Vec<u64> = numbers.collect();
         let all: u64 = numbers.iter().sum();
         let idle: u64 = numbers.iter().skip(3).take(2).sum();
@@ -59,13 +63,15 @@ impl LoadReporter {
     fn load(&self, cpu_percent: u32) -> std::io::Result<MachineLoad> {
         let all_mib = memory_mib();
         let text = std::fs::read_to_string("/proc/meminfo")?;
-        let available =
-            available_mib(&text).ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
+        let available = available_mib(&text)
+            .ok_or_else(|| std::io::Error::other("/proc/meminfo has no MemAvailable"))?;
         let memory = Part { used_mib: all_mib.saturating_sub(available), all_mib };
         let disk = rustix::fs::statvfs(&self.data_dir)?;
         let mib = |blocks: u64| blocks.saturating_mul(disk.f_frsize) / MIB;
-        let disk =
-            Part { used_mib: mib(disk.f_blocks.saturating_sub(disk.f_bavail)), all_mib: mib(disk.f_blocks) };
+        let disk = Part {
+            used_mib: mib(disk.f_blocks.saturating_sub(disk.f_bavail)),
+            all_mib: mib(disk.f_blocks),
+        };
         Ok(MachineLoad { cpu_percent, memory, disk })
     }
 
@@ -77,7 +83,8 @@ impl LoadReporter {
             tokio::time::sleep(LOOK).await;
             let is_heard = self.outgoing.has_current_leader();
             if !is_heard || told.is_some_and(|at: tokio::time::Instant| at.elapsed() < EVERY) {
-                // Without a leader, reset the interval, so that the next leader gets a report at once.
+                // Without a leader, reset the interval, so that the next leader gets a report at
+                // once.
                 told = told.filter(|_| is_heard);
                 continue;
             }
@@ -110,7 +117,10 @@ mod tests {
     fn this_machine_has_a_load() {
         let watch = LoadReporter { outgoing: Outgoing::new(), data_dir: "/".into() };
         let load = watch.load(7).unwrap();
-        assert!(load.memory.used_mib > 0 && load.memory.used_mib <= load.memory.all_mib, "{load:?}");
+        assert!(
+            load.memory.used_mib > 0 && load.memory.used_mib <= load.memory.all_mib,
+            "{load:?}"
+        );
         assert!(load.disk.used_mib <= load.disk.all_mib && load.disk.all_mib > 0, "{load:?}");
         assert_eq!(load.cpu_percent, 7);
     }

@@ -1,8 +1,8 @@
 //! Temporary SSH logins to a node.
 //!
-//! The SSH server accepts only system users, so the worker creates them if the operator allows it (`--node-users`). The passwd database is
-//! the only record. Each user's comment field names its worker, node and expiry, so a restarted worker recognises its users and removes no
-//! others.
+//! The SSH server accepts only system users, so the worker creates them if the operator allows it
+//! (`--node-users`). The passwd database is the only record. Each user's comment field names its
+//! worker, node and expiry, so a restarted worker recognises its users and removes no others.
 
 use crate::clock::Clock;
 use crate::keeper::wire::Credentials;
@@ -81,12 +81,19 @@ impl Logins {
     }
 
     fn change(&self, root: &Path, login: Login) -> Result<(), Error> {
-        let node = root.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
+        let node = root
+            .parent()
+            .and_then(Path::file_name)
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         let io = |error: io::Error| Error::Refused(error.to_string());
-        let find =
-            |name: &str| self.list().map_err(io).map(|all| all.into_iter().find(|known| known.name == name));
+        let find = |name: &str| {
+            self.list().map_err(io).map(|all| all.into_iter().find(|known| known.name == name))
+        };
         let own = |name: &str| {
-            let of_node = |known: &PasswdEntry| known.ours.as_ref().is_some_and(|(of, _)| *of == node);
+            let of_node =
+                |known: &PasswdEntry| known.ours.as_ref().is_some_and(|(of, _)| *of == node);
             find(name)?.filter(of_node).ok_or(Error::LoginNotFound)
         };
         match login {
@@ -99,7 +106,8 @@ impl Logins {
                     }
                     Some(_) => {
                         let why = format!(
-                            "the node's machine has a user `{name}` of its own, or of another node; choose another name"
+                            "the node's machine has a user `{name}` of its own, or of another \
+                             node; choose another name"
                         );
                         return Err(Error::Refused(why));
                     }
@@ -115,8 +123,12 @@ impl Logins {
             }
             Login::Change { name, terms } => {
                 let known = own(&name)?;
-                let ends =
-                    ["--comment", &self.comment(&node, terms.expires), "--expiredate", &last_day(&terms)];
+                let ends = [
+                    "--comment",
+                    &self.comment(&node, terms.expires),
+                    "--expiredate",
+                    &last_day(&terms),
+                ];
                 run("usermod", &ends, &[&name], None).map_err(io)?;
                 admit(&known, &terms).map_err(io)
             }
@@ -124,23 +136,33 @@ impl Logins {
         }
     }
 
-    fn add(&self, node: &str, name: &str, group: u32, is_admin: bool, terms: &LoginTerms) -> io::Result<()> {
+    fn add(
+        &self,
+        node: &str,
+        name: &str,
+        group: u32,
+        is_admin: bool,
+        terms: &LoginTerms,
+    ) -> io::Result<()> {
         let comment = self.comment(node, terms.expires);
         let until = last_day(terms);
         let mut options = vec!["--badname", "--no-log-init", "--create-home", "--shell", "/bin/sh"];
         options.extend(["--comment", &comment, "--expiredate", &until, "--password", "*"]);
         if is_admin {
             let groups = fs::read_to_string("/etc/group")?;
-            let is_there =
-                |wanted: &&&str| groups.lines().any(|line| line.split(':').next() == Some(**wanted));
+            let is_there = |wanted: &&&str| {
+                groups.lines().any(|line| line.split(':').next() == Some(**wanted))
+            };
             let administrators = ADMINISTRATORS.iter().find(is_there).ok_or_else(|| {
                 io::Error::other(
-                    "the node's machine has no group `sudo` or `wheel`, whose members are administrators",
+                    "the node's machine has no group `sudo` or `wheel`, whose members are \
+                     administrators",
                 )
             })?;
             options.extend(["--groups", administrators]);
         }
-        // Register the pool's group, which gives access to the node's root. There is no such group if tasks run as the worker.
+        // Register the pool's group, which gives access to the node's root. There is no such group
+        // if tasks run as the worker.
         if is_pool_id(group) {
             run("groupadd", &["--non-unique", "--gid", &group.to_string()], &[name], None)?;
             options.extend(["--gid", name]);
@@ -148,8 +170,8 @@ impl Logins {
             options.push("--user-group");
         }
         run("useradd", &options, &[name], None).inspect_err(|_| {
-            // Delete the group only if it was created above. Any other group of this name is the machine's, and may be why `useradd`
-            // failed.
+            // Delete the group only if it was created above. Any other group of this name is the
+            // machine's, and may be why `useradd` failed.
             if is_pool_id(group) {
                 let _ = run("groupdel", &[], &[name], None);
             }
@@ -167,7 +189,8 @@ impl Logins {
     }
 
     fn read(&self, line: &str) -> Option<PasswdEntry> {
-        let [name, _, user, group, comment, home, _] = line.split(':').collect::<Vec<_>>()[..] else {
+        let [name, _, user, group, comment, home, _] = line.split(':').collect::<Vec<_>>()[..]
+        else {
             return None;
         };
         let ours = match comment.split(' ').collect::<Vec<_>>()[..] {
@@ -196,7 +219,8 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::Refused(why))
 }
 
-/// The expiry date for `useradd`. The date has no time of day, so it is only a fallback if no worker removes the user in time.
+/// The expiry date for `useradd`. The date has no time of day, so it is only a fallback if no
+/// worker removes the user in time.
 fn last_day(terms: &LoginTerms) -> String {
     let next = Timestamp(terms.expires.0.saturating_add(DAY_MS)).to_string();
     next.split('T').next().unwrap_or_default().to_owned()
@@ -240,7 +264,9 @@ fn remove(known: &PasswdEntry) -> io::Result<()> {
     for entry in fs::read_dir("/proc")?.flatten() {
         let process = entry.file_name().to_str().and_then(|name| name.parse().ok());
         let process = process.and_then(rustix::process::Pid::from_raw);
-        if let Some(process) = process.filter(|_| entry.metadata().is_ok_and(|it| it.uid() == known.user)) {
+        if let Some(process) =
+            process.filter(|_| entry.metadata().is_ok_and(|it| it.uid() == known.user))
+        {
             let _ = rustix::process::kill_process(process, rustix::process::Signal::KILL);
         }
     }
@@ -255,7 +281,8 @@ fn run(program: &str, options: &[&str], names: &[&str], input: Option<&str>) -> 
         command.arg("--").args(names);
     }
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let failed = |why: String| io::Error::other(format!("`{program}` of the node's machine: {why}"));
+    let failed =
+        |why: String| io::Error::other(format!("`{program}` of the node's machine: {why}"));
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
         stdin.write_all(input.as_bytes())?;
@@ -275,8 +302,9 @@ mod tests {
     #[test]
     fn only_this_workers_users_are_ours() {
         let logins = Logins::new("w1".into(), "/nodes".into());
-        let ours =
-            |comment: &str| logins.read(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh")).unwrap().ours;
+        let ours = |comment: &str| {
+            logins.read(&format!("ann:x:1001:70:{comment}:/home/ann:/bin/sh")).unwrap().ours
+        };
         assert_eq!(ours("lote w1 tvm-1 99"), Some(("tvm-1".to_owned(), Timestamp(99))));
         for other in ["", "Ann,,,", "lote w2 tvm-1 99", "lote w1 tvm-1"] {
             assert_eq!(ours(other), None, "{other}");
@@ -291,7 +319,8 @@ mod tests {
         let node = folder.path().join("node");
         let born = |path: &Path| fs::metadata(path).and_then(|it| it.created());
         fs::create_dir(&home).unwrap();
-        let known = PasswdEntry { name: "ann".into(), user: 1, group: 1, home: home.clone(), ours: None };
+        let known =
+            PasswdEntry { name: "ann".into(), user: 1, group: 1, home: home.clone(), ours: None };
         assert!(is_of_before(&known, &node), "it is gone");
         let Ok(before) = born(&home) else { return }; // Skip the test without creation times.
         fs::create_dir(&node).unwrap();

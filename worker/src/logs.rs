@@ -1,6 +1,7 @@
 //! Uploads the logs of a node and its tasks for diagnosis.
 //!
-//! The node's own log is uploaded first, and an error there is returned to the caller. The other logs follow in the background.
+//! The node's own log is uploaded first, and an error there is returned to the caller. The other
+//! logs follow in the background.
 
 use crate::attempt::transfer::{Error as TransferError, Retries, Sink, retrying, shown};
 use crate::files::{NodeFiles, Served, in_memory};
@@ -20,7 +21,8 @@ const AT_ONCE: usize = 4;
 /// How long the caller waits for the first file. The upload may still succeed after this timeout.
 const FIRST_WITHIN: Duration = Duration::from_secs(5);
 /// The log files in a task's directory.
-pub(crate) const NAMES: [&str; 4] = ["stdout.txt", "stderr.txt", "fileuploadout.txt", "fileuploaderr.txt"];
+pub(crate) const NAMES: [&str; 4] =
+    ["stdout.txt", "stderr.txt", "fileuploadout.txt", "fileuploaderr.txt"];
 
 /// Uploads the logs of nodes. Cheap to clone.
 #[derive(Clone)]
@@ -47,7 +49,8 @@ impl LogUploads {
 
         let uploads = self.clone();
         let target = (container.clone(), directory.clone());
-        let first = tokio::spawn(async move { uploads.send(&target.0, &target.1, "node.log", own).await });
+        let first =
+            tokio::spawn(async move { uploads.send(&target.0, &target.1, "node.log", own).await });
         if let Ok(Ok(Err(error))) = tokio::time::timeout(FIRST_WITHIN, first).await
             && !error.is_transient()
         {
@@ -95,7 +98,8 @@ impl LogUploads {
 async fn open(node: &Served, name: &Path) -> io::Result<File> {
     let packs = Arc::clone(&node.packs);
     let name = name.to_string_lossy().into_owned();
-    let opened = tokio::task::spawn_blocking(move || NodeFiles::open(&packs)?.open_file(&name)).await;
+    let opened =
+        tokio::task::spawn_blocking(move || NodeFiles::open(&packs)?.open_file(&name)).await;
     Ok(opened.map_err(io::Error::other)?.map_err(io::Error::other)?.0)
 }
 
@@ -174,9 +178,13 @@ mod tests {
             log: Default::default(),
             keeper: crate::keeper::client::KeeperLink::closed(),
         };
-        let names =
-            |time| find(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>();
-        assert_eq!(names((Timestamp(0), far)), ["startup/stdout.txt", "workitems/j/job-1/t/stderr.txt"]);
+        let names = |time| {
+            find(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            names((Timestamp(0), far)),
+            ["startup/stdout.txt", "workitems/j/job-1/t/stderr.txt"]
+        );
         assert!(names((far, far)).is_empty());
     }
 }

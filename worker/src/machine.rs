@@ -1,6 +1,7 @@
 //! This machine's resources, and their allocation to tasks: slot numbers, cores and GPUs.
 //!
-//! The leader ensures that enough is free; this module chooses the specific cores and GPUs. Workers in one process share the allocation.
+//! The leader ensures that enough is free; this module chooses the specific cores and GPUs. Workers
+//! in one process share the allocation.
 
 mod cores;
 mod driver;
@@ -17,7 +18,9 @@ use crate::keeper::scope::allowed_mib;
 use crate::keeper::sys::boottime_ms;
 use cores::Cores;
 use gpus::Gpus;
-use lote_shared::model::{EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey};
+use lote_shared::model::{
+    EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey,
+};
 use offer::GpuChoice;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +30,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The variable with a task's slot number, which starts at 1 and is unique among the machine's running tasks.
+/// The variable with a task's slot number, which starts at 1 and is unique among the machine's
+/// running tasks.
 const NUMBER: &str = "LOTE_SLOT";
 /// The variable that lists a task's reserved cores, separated by commas.
 const CORES: &str = "LOTE_CORES";
@@ -36,12 +40,14 @@ pub const GPUS: &str = "LOTE_GPUS";
 /// The variable that lists the UUIDs of the GPUs in [`GPUS`].
 pub const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
 
-/// Returns `variable`, or `None` inside a task, where the variable lists the task's resources and is not a setting.
+/// Returns `variable`, or `None` inside a task, where the variable lists the task's resources and
+/// is not a setting.
 pub fn unless_in_task(variable: &'static str) -> Option<&'static str> {
     std::env::var_os(NUMBER).is_none().then_some(variable)
 }
 
-/// A worker waits no longer for its first look at the GPUs, because the lease of its running tasks would end.
+/// A worker waits no longer for its first look at the GPUs, because the lease of its running tasks
+/// would end.
 const FIRST_LOOK_WITHIN: Duration = Duration::from_secs(10);
 const ASSUMED_MEMORY_MIB: u64 = 1_024;
 
@@ -67,11 +73,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Detects this machine's cores and memory. It has only the GPUs that `gpus` or `CUDA_VISIBLE_DEVICES` states.
+    /// Detects this machine's cores and memory. It has only the GPUs that `gpus` or
+    /// `CUDA_VISIBLE_DEVICES` states.
     pub fn this(gpus: Option<u32>) -> Machine {
         let gpus = Gpus::new(GpuChoice::of_worker(gpus));
         let memory_fault = read_memory_mib().err().map(|error| {
-            let message = format!("only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: {error}; restart the worker with a whole /proc");
+            let message = format!(
+                "only {ASSUMED_MEMORY_MIB} MiB are offered, because /proc/meminfo cannot be read: \
+                 {error}; restart the worker with a whole /proc"
+            );
             MachineFault::fatal(FaultSubject::Memory, &message)
         });
 
@@ -86,7 +96,8 @@ impl Machine {
         Machine { has, memory_fault, parts: Arc::new(Mutex::new(parts)) }
     }
 
-    /// Like [`Machine::this`], but also finds and monitors the GPUs, and fails if `gpus` exceeds the number that the worker may use.
+    /// Like [`Machine::this`], but also finds and monitors the GPUs, and fails if `gpus` exceeds
+    /// the number that the worker may use.
     pub fn with_gpus(gpus: Option<u32>) -> Result<Machine, String> {
         let machine = Machine::this(gpus);
         machine.watch_gpus(gpus).map_err(|error| format!("the GPUs cannot be watched: {error}"))?;
@@ -166,7 +177,8 @@ impl Machine {
         })
     }
 
-    /// Registers a subtask's reservation, so that the main command of its multi-node task can share it on the same node.
+    /// Registers a subtask's reservation, so that the main command of its multi-node task can share
+    /// it on the same node.
     pub fn share(&self, node: NodeKey, task: TaskKey, seat: &Arc<Seat>) {
         let mut parts = self.parts.lock();
         parts.shared.retain(|_, seat| seat.strong_count() > 0);
@@ -180,14 +192,25 @@ impl Machine {
     /// Restores the reservation of an adopted task from its environment variables.
     pub fn seat_again(&self, holder: Holder, environment: &[EnvironmentSetting]) -> Option<Seat> {
         let told = |name: &str| {
-            environment.iter().rfind(|setting| setting.name == name).map(|setting| setting.value.as_str())
+            environment
+                .iter()
+                .rfind(|setting| setting.name == name)
+                .map(|setting| setting.value.as_str())
         };
         let number = told(NUMBER)?.parse().ok()?;
         let list = |name| told(name).into_iter().flat_map(|value: &str| value.split(','));
         let cores: Vec<u32> = list(CORES).filter_map(|core| core.parse().ok()).collect();
         let gpus: Vec<String> = list(GPUS).map(str::to_owned).collect();
         let core_count = told(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0);
-        let seat = Seat { machine: self.clone(), holder, number, cores, core_count, gpus, lacks_gpus: false };
+        let seat = Seat {
+            machine: self.clone(),
+            holder,
+            number,
+            cores,
+            core_count,
+            gpus,
+            lacks_gpus: false,
+        };
         Some(self.parts.lock().enter(seat))
     }
 }
@@ -215,7 +238,8 @@ pub struct Seat {
     holder: Holder,
     number: u32,
     pub cores: Vec<u32>,
-    /// The number of cores granted. It can exceed `cores.len()` if the worker offers more cores than its machine has.
+    /// The number of cores granted. It can exceed `cores.len()` if the worker offers more cores
+    /// than its machine has.
     core_count: u32,
     pub gpus: Vec<String>,
     /// Whether the task could not get its GPUs because a GPU has failed.
@@ -282,15 +306,19 @@ mod tests {
         assert_eq!(told(&second, GPUS).as_deref(), Some("1"));
         drop(first);
         let third = machine.seat(HOLDER, &one);
-        assert_eq!((told(&third, NUMBER).as_deref(), told(&third, GPUS).as_deref()), (Some("1"), Some("0")));
+        assert_eq!(
+            (told(&third, NUMBER).as_deref(), told(&third, GPUS).as_deref()),
+            (Some("1"), Some("0"))
+        );
         let plain = machine.seat(HOLDER, &Resources::default());
         assert_eq!(plain.settings(), [(NUMBER, "3".to_owned())]);
     }
 
     #[test]
     fn a_worker_that_was_started_anew_knows_who_has_what() {
-        let kept =
-            Machine::this(Some(2)).seat(HOLDER, &Resources { gpus: 1, ..Resources::default() }).settings();
+        let kept = Machine::this(Some(2))
+            .seat(HOLDER, &Resources { gpus: 1, ..Resources::default() })
+            .settings();
         let environment: Vec<EnvironmentSetting> = kept
             .into_iter()
             .map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value })

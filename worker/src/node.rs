@@ -1,6 +1,8 @@
-//! A node of this host: a share of the host's resources granted to a pool, with its directory, slots and start task.
+//! A node of this host: a share of the host's resources granted to a pool, with its directory,
+//! slots and start task.
 //!
-//! * [`machine`]: decides the next step; pure. [`prefetch`], [`retention`], [`start`] are its parts.
+//! * [`machine`]: decides the next step; pure. [`prefetch`], [`retention`], [`start`] are its
+//!   parts.
 //! * [`journal`]: the state that survives a restart of the worker.
 //! * [`log`]: recent events, for users to read.
 

@@ -1,8 +1,9 @@
-//! The host's half of its session with the leader, shared by the nodes, which push messages, and the session task,
-//! which sends them.
+//! The host's half of its session with the leader, shared by the nodes, which push messages, and
+//! the session task, which sends them.
 //!
-//! The queue lives until the host's actors restart. It records which message carries each attempt's final report. When the leader
-//! acknowledges that message, the node is informed and lets the keeper discard the exit record.
+//! The queue lives until the host's actors restart. It records which message carries each attempt's
+//! final report. When the leader acknowledges that message, the node is informed and lets the
+//! keeper discard the exit record.
 
 use lote_shared::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
@@ -16,7 +17,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The estimated size of a message without its contents, in bytes; counted against the session's size limit.
+/// The estimated size of a message without its contents, in bytes; counted against the session's
+/// size limit.
 const MESSAGE_BYTES: u64 = 64;
 const REPORT_BYTES: u64 = 64;
 
@@ -26,7 +28,8 @@ pub type Acknowledged = Vec<(NodeKey, Vec<AttemptRef>)>;
 /// The leader's software version, which decides the message format that it understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaderBuild {
-    /// The leader's `Welcome` message has not arrived yet, so only messages that every version understands are queued.
+    /// The leader's `Welcome` message has not arrived yet, so only messages that every version
+    /// understands are queued.
     Unknown,
     Released {
         knows_failures: bool,
@@ -39,9 +42,11 @@ pub enum LeaderBuild {
 #[derive(Debug)]
 struct State {
     session: Session<HostMessage>,
-    /// Messages that do not fit in the outbox, for example while there is no leader; none is dropped for lack of room. The queue stays
-    /// bounded: it holds at most one `Ask` per node and one start and one end per attempt, and the leader assigns no more attempts until it
-    /// receives these. When the leader changes, all but `NodeGone` are dropped, because the inventory repeats them.
+    /// Messages that do not fit in the outbox, for example while there is no leader; none is
+    /// dropped for lack of room. The queue stays bounded: it holds at most one `Ask` per node and
+    /// one start and one end per attempt, and the leader assigns no more attempts until it receives
+    /// these. When the leader changes, all but `NodeGone` are dropped, because the inventory
+    /// repeats them.
     overflow: VecDeque<HostMessage>,
     /// Final reports by the number of their message.
     finals: BTreeMap<u64, (NodeKey, Vec<AttemptRef>)>,
@@ -78,30 +83,41 @@ impl Outgoing {
         matches!(self.state.lock().leader, LeaderBuild::Current { .. })
     }
 
-    /// Queues a message for the leader until it is acknowledged, even across reconnects. Drops content that the leader is too old to read.
+    /// Queues a message for the leader until it is acknowledged, even across reconnects. Drops
+    /// content that the leader is too old to read.
     pub fn push(&self, message: HostMessage) {
         let mut state = self.state.lock();
         let message = match (state.leader, message) {
-            (LeaderBuild::Current { protocol }, HostMessage::Hook(report)) if protocol < HOOKS_PROTOCOL => {
+            (LeaderBuild::Current { protocol }, HostMessage::Hook(report))
+                if protocol < HOOKS_PROTOCOL =>
+            {
                 let Some(reason) = report.failure() else { return };
                 HostMessage::Failed { reason: reason.to_owned() }
             }
-            (LeaderBuild::Current { protocol: REBOOT_PROTOCOL.. }, message @ HostMessage::Boot(_)) => message,
-            (LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. }, message @ HostMessage::Survey(_)) => {
-                message
-            }
+            (
+                LeaderBuild::Current { protocol: REBOOT_PROTOCOL.. },
+                message @ HostMessage::Boot(_),
+            ) => message,
+            (
+                LeaderBuild::Current { protocol: SURVEY_PROTOCOL.. },
+                message @ HostMessage::Survey(_),
+            ) => message,
             (_, HostMessage::Boot(_) | HostMessage::Survey(_)) => return,
             (_, message) => message,
         };
         match state.leader {
-            LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => state.queue(message),
+            LeaderBuild::Current { protocol } if protocol >= FAULTS_PROTOCOL => {
+                state.queue(message)
+            }
             _ if matches!(message, HostMessage::Condition(_)) => {}
             _ if is_of_hook(&message) => state.hold_back(message),
             LeaderBuild::Current { .. } => state.queue(message.without_causes()),
-            // Split the message for the older leader now: each queued message gets one number, so it must be one message on the wire.
+            // Split the message for the older leader now: each queued message gets one number, so
+            // it must be one message on the wire.
             leader => {
                 let knows_failures = leader == LeaderBuild::Released { knows_failures: true };
-                let parts = released::HostMessage::for_leader(message.without_causes(), knows_failures);
+                let parts =
+                    released::HostMessage::for_leader(message.without_causes(), knows_failures);
                 parts.into_iter().for_each(|part| state.queue(part.into()));
             }
         }
@@ -130,8 +146,9 @@ impl Outgoing {
         self.state.lock().session.offer()
     }
 
-    /// Handles the leader's answer in the handshake. Returns whether a new session began, and the acknowledged final reports. A new session
-    /// resends only those old messages that the nodes would not send again themselves.
+    /// Handles the leader's answer in the handshake. Returns whether a new session began, and the
+    /// acknowledged final reports. A new session resends only those old messages that the nodes
+    /// would not send again themselves.
     pub fn on_answer(&self, answer: Resume) -> Result<(bool, Acknowledged), Error> {
         let mut state = self.state.lock();
         match state.session.on_answer(answer)? {
@@ -150,7 +167,8 @@ impl Outgoing {
                 for report in waiting.iter().filter(|message| is_of_hook(message)) {
                     state.hold_back(report.clone());
                 }
-                let gone = waiting.into_iter().filter(|m| matches!(m, HostMessage::NodeGone { .. }));
+                let gone =
+                    waiting.into_iter().filter(|m| matches!(m, HostMessage::NodeGone { .. }));
                 state.overflow = gone.collect();
                 state.fill();
                 Ok((true, Vec::new()))
@@ -184,8 +202,9 @@ impl Outgoing {
         Ok(acknowledged)
     }
 
-    /// Records a message from the leader. Returns whether it is new, and the number to acknowledge. The message need not be saved first: if
-    /// this process dies, so does the session, and the next session's inventory reconciles any differences.
+    /// Records a message from the leader. Returns whether it is new, and the number to acknowledge.
+    /// The message need not be saved first: if this process dies, so does the session, and the next
+    /// session's inventory reconciles any differences.
     pub fn on_message(&self, number: u64) -> Result<(bool, Option<u64>), Error> {
         let mut state = self.state.lock();
         match state.session.inbox.accept(number)? {
@@ -259,8 +278,8 @@ fn is_of_hook(message: &HostMessage) -> bool {
     matches!(message, HostMessage::Failed { .. } | HostMessage::Hook(_))
 }
 
-/// Whether `new` replaces an unsent message. An `Ask` states a node's total of wanted slots, so only the latest matters. A health check
-/// that keeps failing must not fill the queue either.
+/// Whether `new` replaces an unsent message. An `Ask` states a node's total of wanted slots, so
+/// only the latest matters. A health check that keeps failing must not fill the queue either.
 fn supersedes(new: &HostMessage, earlier: &HostMessage) -> bool {
     let is_of_prolog = |report: &HookReport| matches!(report, HookReport::PrologFailed { .. });
     match (new, earlier) {
@@ -268,7 +287,9 @@ fn supersedes(new: &HostMessage, earlier: &HostMessage) -> bool {
         (HostMessage::Idle { report: new, .. }, HostMessage::Idle { report: earlier, .. }) => {
             new.attempt == earlier.attempt
         }
-        (HostMessage::Hook(new), HostMessage::Hook(earlier)) => is_of_prolog(new) == is_of_prolog(earlier),
+        (HostMessage::Hook(new), HostMessage::Hook(earlier)) => {
+            is_of_prolog(new) == is_of_prolog(earlier)
+        }
         (HostMessage::Failed { .. }, HostMessage::Failed { .. })
         | (HostMessage::Boot(BootReport::Running(_)), HostMessage::Boot(BootReport::Running(_)))
         | (HostMessage::Survey(_), HostMessage::Survey(_))
@@ -284,12 +305,18 @@ fn weigh(message: &HostMessage) -> (u64, Option<(NodeKey, Vec<AttemptRef>)>) {
         HostMessage::Facts { attempts, .. } => {
             let texts = attempts.iter().filter_map(|(_, facts)| facts.others.as_ref());
             let text_bytes: usize = texts.map(|others| others.as_str().len()).sum();
-            return (MESSAGE_BYTES + REPORT_BYTES * attempts.len() as u64 + text_bytes as u64, None);
+            return (
+                MESSAGE_BYTES + REPORT_BYTES * attempts.len() as u64 + text_bytes as u64,
+                None,
+            );
         }
         _ => return (MESSAGE_BYTES, None),
     };
-    let finals: Vec<AttemptRef> =
-        attempts.iter().filter(|report| report.end.is_some()).map(|report| report.attempt).collect();
+    let finals: Vec<AttemptRef> = attempts
+        .iter()
+        .filter(|report| report.end.is_some())
+        .map(|report| report.attempt)
+        .collect();
     let size_bytes = MESSAGE_BYTES + REPORT_BYTES * attempts.len() as u64;
     (size_bytes, (!finals.is_empty()).then_some((*node, finals)))
 }
@@ -308,8 +335,10 @@ mod tests {
     }
 
     fn report(task: u64) -> HostMessage {
-        let end =
-            AttemptEnd { at: Timestamp(1), outcome: AttemptOutcome::Exited { exit_code: 0, upload: None } };
+        let end = AttemptEnd {
+            at: Timestamp(1),
+            outcome: AttemptOutcome::Exited { exit_code: 0, upload: None },
+        };
         let report = AttemptReport { attempt: attempt(task), started: None, end: Some(end) };
         HostMessage::Report { node: NODE, attempts: vec![report] }
     }
@@ -337,7 +366,10 @@ mod tests {
         assert_eq!(numbers(&outgoing.take(3)), [4]);
         assert_eq!(outgoing.on_ack(1).unwrap(), [(NODE, vec![attempt(1)])]);
         // The acknowledgement of 2 was lost with the stream; the handshake repeats it.
-        assert_eq!(outgoing.on_answer(answer(5, 2)).unwrap(), (false, vec![(NODE, vec![attempt(2)])]));
+        assert_eq!(
+            outgoing.on_answer(answer(5, 2)).unwrap(),
+            (false, vec![(NODE, vec![attempt(2)])])
+        );
         assert_eq!(numbers(&outgoing.take(9)), [3, 4], "resent on the new stream");
         assert!(outgoing.on_ack(9).is_err());
         assert_eq!(outgoing.on_ack(4).unwrap().len(), 2);
@@ -351,7 +383,10 @@ mod tests {
         outgoing.push(HostMessage::NodeGone { node: NODE });
         assert_eq!(outgoing.on_answer(answer(5, 0)).unwrap(), (true, vec![]));
         let frames = outgoing.take(9);
-        assert_eq!(frames, [Frame::Message { number: 1, message: HostMessage::NodeGone { node: NODE } }]);
+        assert_eq!(
+            frames,
+            [Frame::Message { number: 1, message: HostMessage::NodeGone { node: NODE } }]
+        );
         assert_eq!(outgoing.on_message(1).unwrap(), (true, Some(1)));
         assert_eq!(outgoing.on_message(1).unwrap(), (false, Some(1)));
         assert!(outgoing.on_message(3).is_err());

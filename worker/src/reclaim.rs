@@ -1,4 +1,5 @@
-//! Lets an operator free space on a worker's disk, even if the disk is too full for anything to run.
+//! Lets an operator free space on a worker's disk, even if the disk is too full for anything to
+//! run.
 
 use crate::attempt::packages;
 use crate::beneath::open_beneath;
@@ -13,8 +14,9 @@ use std::path::{Path, PathBuf};
 
 /// The roots of all nodes below a data folder: of `lote worker`, or of the workers of `lote up`.
 fn roots(data: &Path) -> Vec<PathBuf> {
-    let inside =
-        |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let inside = |folder: PathBuf| {
+        fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
     let workers = inside(data.join("workers")).chain([data.to_owned()]);
     workers.flat_map(|worker| inside(worker.join("nodes"))).map(|node| node.join("root")).collect()
 }
@@ -24,25 +26,34 @@ pub fn clear_unfinished(data: &Path) {
     roots(data).iter().for_each(|root| packages::clear_unfinished(root));
 }
 
-/// Removes a file or folder of a task, or an application package, and frees its space at once, even if a process has it open.
+/// Removes a file or folder of a task, or an application package, and frees its space at once, even
+/// if a process has it open.
 pub fn remove(data: &Path, path: &Path) -> io::Result<()> {
     let refused = || {
-        let why =
-            format!("`{}` is nothing that a task or a package has below {}", path.display(), data.display());
+        let why = format!(
+            "`{}` is nothing that a task or a package has below {}",
+            path.display(),
+            data.display()
+        );
         io::Error::new(io::ErrorKind::InvalidInput, why)
     };
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Err(refused()) };
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(refused());
+    };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     let path = parent.canonicalize()?.join(name);
     let roots = roots(&data.canonicalize()?);
     let root = roots.iter().find(|root| path.starts_with(root)).ok_or_else(refused)?;
     let below = path.strip_prefix(root).map_err(|_| refused())?;
     // The top-level directories are part of every node and must stay.
-    let parent = below.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or_else(refused)?;
-    let parent = open_beneath(File::open(root)?.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
+    let parent =
+        below.parent().filter(|parent| !parent.as_os_str().is_empty()).ok_or_else(refused)?;
+    let parent =
+        open_beneath(File::open(root)?.as_fd(), parent, OFlags::RDONLY | OFlags::DIRECTORY)?;
     let stat = statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile {
-        let file = open_beneath(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::NOFOLLOW)?;
+        let file =
+            open_beneath(parent.as_fd(), Path::new(name), OFlags::WRONLY | OFlags::NOFOLLOW)?;
         ftruncate(file, 0)?;
     }
     Ok(remove_in(parent.as_fd(), &CString::new(name.as_bytes())?)?)
@@ -66,12 +77,17 @@ mod tests {
         let open = File::open(task.join("out.bin")).unwrap();
         remove(data.path(), &task.join("out.bin")).unwrap();
         assert_eq!((task.join("out.bin").exists(), open.metadata().unwrap().len()), (false, 0));
-        for kept in [data.path().join("account.json"), root.join("workitems"), task.join("up/account.json")] {
+        for kept in
+            [data.path().join("account.json"), root.join("workitems"), task.join("up/account.json")]
+        {
             let refused = remove(data.path(), &kept).unwrap_err().to_string();
             assert!(refused.contains("is nothing that a task or a package has"), "{refused}");
             assert!(kept.exists());
         }
         clear_unfinished(data.path());
-        assert!(!root.join("applications/big/.1.new").exists() && root.join("applications/big").exists());
+        assert!(
+            !root.join("applications/big/.1.new").exists()
+                && root.join("applications/big").exists()
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Free space on a worker's disk. Downloads and unpacking stop before the disk is full, so that tasks and a coordinator on the same disk
-//! can still write.
+//! Free space on a worker's disk. Downloads and unpacking stop before the disk is full, so that
+//! tasks and a coordinator on the same disk can still write.
 
 use rustix::fs::{fstatvfs, statvfs};
 use std::collections::VecDeque;
@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1024 * 1024;
-/// The space that downloads leave free. It is less than a node needs to accept a task ([`crate::RESERVED_DISK_MAX`]), and more than a
-/// coordinator on the disk needs to keep working.
+/// The space that downloads leave free. It is less than a node needs to accept a task
+/// ([`crate::RESERVED_DISK_MAX`]), and more than a coordinator on the disk needs to keep working.
 const KEPT_MAX: u64 = 2048 * MIB;
 const KEPT_LEAST: u64 = 96 * MIB;
 /// A writer that does not know its total size checks the free space again after this many bytes.
@@ -21,7 +21,8 @@ fn kept(total: u64) -> u64 {
     (total / 20).min(KEPT_MAX).max((total / 32 * 3).min(KEPT_LEAST))
 }
 
-/// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a disk-full error.
+/// Checks that `bytes` more fit on the disk of this open file or directory; otherwise returns a
+/// disk-full error.
 pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
     // Allow the write if the disk cannot be measured.
     let Ok(disk) = fstatvfs(place) else { return Ok(()) };
@@ -41,7 +42,8 @@ pub fn ask(place: impl AsFd, bytes: u64) -> io::Result<()> {
 
 /// The node reserves the disk's inode count divided by this number.
 const FILES_KEPT_PART: u64 = 32;
-/// If the free space is below the reserve divided by this number, a task's failure may be due to the full disk.
+/// If the free space is below the reserve divided by this number, a task's failure may be due to
+/// the full disk.
 const SPENT_PART: u64 = 16;
 /// The maximum number of a task's files to count.
 const COUNTED_MAX: u64 = 100_000;
@@ -57,7 +59,10 @@ impl Add for Room {
     type Output = Room;
 
     fn add(self, other: Room) -> Room {
-        Room { bytes: self.bytes.saturating_add(other.bytes), files: self.files.saturating_add(other.files) }
+        Room {
+            bytes: self.bytes.saturating_add(other.bytes),
+            files: self.files.saturating_add(other.files),
+        }
     }
 }
 
@@ -81,7 +86,8 @@ impl Disk {
     /// Measures a disk with one system call. `reserved` is the number of bytes to keep free.
     pub fn of(place: &Path, reserved: u64) -> io::Result<Disk> {
         let disk = statvfs(place)?;
-        let free = Room { bytes: disk.f_bavail.saturating_mul(disk.f_frsize), files: disk.f_favail };
+        let free =
+            Room { bytes: disk.f_bavail.saturating_mul(disk.f_frsize), files: disk.f_favail };
         // A file system that reports no inode counts gets an inode reserve of 0.
         Ok(Disk { free, kept: Room { bytes: reserved, files: disk.f_files / FILES_KEPT_PART } })
     }
@@ -105,7 +111,8 @@ impl Disk {
             Cause::Others(format!("the node's disk is full: {free} MiB are free"))
         } else {
             Cause::Own(format!(
-                "the task has filled the node's disk: it has {} MiB in {} files there, and {free} MiB are free",
+                "the task has filled the node's disk: it has {} MiB in {} files there, and {free} \
+                 MiB are free",
                 own.bytes / MIB,
                 own.files
             ))
@@ -113,7 +120,8 @@ impl Disk {
     }
 }
 
-/// Returns a directory's disk usage, without following symlinks. Stops counting at `COUNTED_MAX` files.
+/// Returns a directory's disk usage, without following symlinks. Stops counting at `COUNTED_MAX`
+/// files.
 pub fn taken(directory: &Path) -> Room {
     let mut taken = Room::default();
     let mut waiting: VecDeque<PathBuf> = [directory.to_owned()].into();
@@ -147,8 +155,9 @@ mod tests {
         assert_eq!(states(disk(999, 1_000)), (true, false));
         assert_eq!(states(disk(62, 1_000)), (true, true));
         assert_eq!(states(disk(1_000, 61)), (true, true));
-        let is_own =
-            |mib: u64, files| matches!(disk(0, 500).cause(Room { bytes: mib * MIB, files }), Cause::Own(_));
+        let is_own = |mib: u64, files| {
+            matches!(disk(0, 500).cause(Room { bytes: mib * MIB, files }), Cause::Own(_))
+        };
         assert!(!is_own(0, 0) && !is_own(999, 500) && !is_own(1_000, 499) && is_own(1_000, 500));
     }
 
@@ -166,7 +175,8 @@ mod tests {
 
     #[test]
     fn what_is_kept_grows_with_the_disk_up_to_a_size() {
-        for (total, expected) in [(64, 6), (1_024, 96), (10 * 1_024, 512), (u64::MAX / MIB, 2_048)] {
+        for (total, expected) in [(64, 6), (1_024, 96), (10 * 1_024, 512), (u64::MAX / MIB, 2_048)]
+        {
             assert_eq!(kept(total * MIB) / MIB, expected, "of {total} MiB");
         }
     }

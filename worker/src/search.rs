@@ -1,12 +1,16 @@
-//! Chooses the next coordinator to try, and the pause before the try, from the results of earlier tries. Pure.
+//! Chooses the next coordinator to try, and the pause before the try, from the results of earlier
+//! tries. Pure.
 //!
-//! * The presumed leader is tried at once; so is a coordinator that was not tried since the last session ended.
-//! * Otherwise the coordinators are tried in turn, with pauses that double from [`PAUSE_FIRST_MS`]. While coordinators
-//!   answer and only a leader is missing, the pause stays below [`ELECTION_PAUSE_MAX_MS`]: an election takes a second,
-//!   and the host should connect as soon as it ends.
-//! * A coordinator whose session fell silent is tried last. After a handshake times out, the next coordinator is tried,
-//!   and the timeout doubles, since the coordinator may only have been slow.
-//! * Only a few redirects in a row are followed without a pause, so two coordinators that name each other cause no busy loop.
+//! * The presumed leader is tried at once; so is a coordinator that was not tried since the last
+//!   session ended.
+//! * Otherwise the coordinators are tried in turn, with pauses that double from [`PAUSE_FIRST_MS`].
+//!   While coordinators answer and only a leader is missing, the pause stays below
+//!   [`ELECTION_PAUSE_MAX_MS`]: an election takes a second, and the host should connect as soon as
+//!   it ends.
+//! * A coordinator whose session fell silent is tried last. After a handshake times out, the next
+//!   coordinator is tried, and the timeout doubles, since the coordinator may only have been slow.
+//! * Only a few redirects in a row are followed without a pause, so two coordinators that name each
+//!   other cause no busy loop.
 
 use std::collections::VecDeque;
 
@@ -15,7 +19,8 @@ const PAUSE_MAX_MS: u64 = 1_000;
 const ELECTION_PAUSE_MAX_MS: u64 = 150;
 /// The initial timeout for each handshake step.
 const PATIENCE_FIRST_MS: u64 = 2_000;
-/// The maximum timeout for each handshake step; used from the start if there is no other coordinator to try.
+/// The maximum timeout for each handshake step; used from the start if there is no other
+/// coordinator to try.
 const PATIENCE_MAX_MS: u64 = 10_000;
 /// The maximum number of redirects to follow without a pause.
 const HOPS_MAX: u32 = 3;
@@ -30,7 +35,8 @@ pub struct Try<P> {
     pub patience_ms: u64,
 }
 
-/// The state of the search for the leader. `P` identifies a coordinator: a peer id, or a number in the simulator.
+/// The state of the search for the leader. `P` identifies a coordinator: a peer id, or a number in
+/// the simulator.
 #[derive(Debug)]
 pub struct Search<P> {
     /// The coordinators in the order to try them, without duplicates.
@@ -138,10 +144,14 @@ impl<P: Copy + PartialEq> Search<P> {
     }
 
     /// Returns the next coordinator to try; `None` if no coordinator is known.
-    #[expect(clippy::should_implement_trait, reason = "asked twice it says the same: it is no iterator")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "asked twice it says the same: it is no iterator"
+    )]
     pub fn next(&mut self) -> Option<Try<P>> {
         let is_only_one = self.turn.len() < 2;
-        let patience_ms = if is_only_one { PATIENCE_MAX_MS } else { PATIENCE_FIRST_MS << self.slow.min(8) };
+        let patience_ms =
+            if is_only_one { PATIENCE_MAX_MS } else { PATIENCE_FIRST_MS << self.slow.min(8) };
         let patience_ms = patience_ms.min(PATIENCE_MAX_MS);
         if let Some(peer) = self.hint.take() {
             return Some(Try { peer, pause_ms: 0, patience_ms });

@@ -32,14 +32,21 @@ pub fn find() -> Option<PathBuf> {
 pub async fn send(mail: Mail, user: Option<User>, subject: String, body: String) {
     static MISSING: Once = Once::new();
     let Some(program) = find() else {
-        return MISSING.call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
+        return MISSING
+            .call_once(|| tracing::warn!("a job asks for mail, and this machine has no sendmail"));
     };
     let sent = async {
         mail.check().map_err(io::Error::other)?;
-        let _waiting = WAITING.try_acquire().map_err(|_| io::Error::other("too many mails are waiting"))?;
+        let _waiting =
+            WAITING.try_acquire().map_err(|_| io::Error::other("too many mails are waiting"))?;
         let _sending = SENDING.acquire().await;
         let mut command = Command::new(program);
-        command.args(["-i", "--"]).args(&mail.to).current_dir("/").env_clear().env("PATH", SYSTEM_PATH);
+        command
+            .args(["-i", "--"])
+            .args(&mail.to)
+            .current_dir("/")
+            .env_clear()
+            .env("PATH", SYSTEM_PATH);
         if let Some(User { credentials, .. }) = user {
             command.uid(credentials.user).gid(credentials.group);
         }
@@ -57,5 +64,9 @@ async fn run(mut command: Command, message: &str) -> io::Result<()> {
         input.write_all(message.as_bytes()).await?;
     }
     let status = child.wait().await?;
-    if status.success() { Ok(()) } else { Err(io::Error::other(format!("sendmail has failed: {status}"))) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("sendmail has failed: {status}")))
+    }
 }

@@ -1,8 +1,10 @@
-//! The session with the leader: finds the leader, shakes hands, then carries messages, acknowledgements, pings and leases until the stream
-//! breaks, and reconnects. [`crate::search`] chooses which coordinator to try.
+//! The session with the leader: finds the leader, shakes hands, then carries messages,
+//! acknowledgements, pings and leases until the stream breaks, and reconnects. [`crate::search`]
+//! chooses which coordinator to try.
 //!
-//! One task runs the session, and restarts with the host's actors. It makes no decisions about nodes: it forwards handshakes and messages
-//! to the host in order, through a bounded channel. Renewed lease deadlines go directly to the keeper.
+//! One task runs the session, and restarts with the host's actors. It makes no decisions about
+//! nodes: it forwards handshakes and messages to the host in order, through a bounded channel.
+//! Renewed lease deadlines go directly to the keeper.
 
 use crate::attempt::own::Home;
 use crate::clock::Clock;
@@ -26,7 +28,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-/// The time limit for reaching a coordinator before the next is tried; it applies only if there are several.
+/// The time limit for reaching a coordinator before the next is tried; it applies only if there are
+/// several.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
 const FRAMES_AT_ONCE: usize = 64;
 /// The host logs a warning if no coordinator has accepted it for this many milliseconds.
@@ -38,7 +41,8 @@ pub type Coordinator = (PeerId, Vec<Multiaddr>);
 /// An event from the session to the host; events arrive in order.
 #[derive(Debug)]
 pub enum FromSession {
-    /// A stream is open, and the session needs the host's `Hello` message, which lists the host's attempts.
+    /// A stream is open, and the session needs the host's `Hello` message, which lists the host's
+    /// attempts.
     NeedHello(oneshot::Sender<Hello>),
     Welcome {
         welcome: Box<Welcome>,
@@ -46,7 +50,8 @@ pub enum FromSession {
     },
     Message(LeaderMessage),
     Acknowledged(Acknowledged),
-    /// A coordinator has refused this host, for example after the host's removal. The host's tasks run elsewhere, or soon will.
+    /// A coordinator has refused this host, for example after the host's removal. The host's tasks
+    /// run elsewhere, or soon will.
     Refused,
     Disconnected,
 }
@@ -80,7 +85,8 @@ pub struct SessionTask {
     pub coordinators: Coordinators,
     pub outgoing: Outgoing,
     pub clock: Clock,
-    /// Called at each lease renewal with the lease's deadline (boot clock) and duration, in milliseconds.
+    /// Called at each lease renewal with the lease's deadline (boot clock) and duration, in
+    /// milliseconds.
     pub on_lease: Box<dyn Fn(u64, u64) + Send + Sync>,
     pub events: mpsc::Sender<FromSession>,
     pub lease: Arc<Mutex<LeaseClock>>,
@@ -97,10 +103,12 @@ impl SessionTask {
         let mut alone_since_ms = Some(boottime_ms());
         loop {
             search.set_coordinators(&self.coordinators.peers());
-            // There is always a coordinator to try, because an update with an empty list of coordinators removes none.
+            // There is always a coordinator to try, because an update with an empty list of
+            // coordinators removes none.
             let Some(next) = search.next() else { return };
             if next.pause_ms > 0 {
-                let jittered_ms = rand::rng().random_range(next.pause_ms / 2..=next.pause_ms * 3 / 2);
+                let jittered_ms =
+                    rand::rng().random_range(next.pause_ms / 2..=next.pause_ms * 3 / 2);
                 tokio::time::sleep(Duration::from_millis(jittered_ms)).await;
             }
             let peer = next.peer;
@@ -125,7 +133,9 @@ impl SessionTask {
             if matches!(error, Error::Session(_) | Error::Unsendable) {
                 self.outgoing.give_up();
             }
-            if !welcomed && alone_since_ms.is_some_and(|since| boottime_ms() >= since + ALONE_AFTER_MS) {
+            if !welcomed
+                && alone_since_ms.is_some_and(|since| boottime_ms() >= since + ALONE_AFTER_MS)
+            {
                 alone_since_ms = None;
                 tracing::warn!(
                     %peer, %error,
@@ -175,7 +185,8 @@ impl SessionTask {
         welcomed: &mut bool,
     ) -> Result<(), Error> {
         let mut stream = self.open(peer).await?;
-        if let Some(storing) = self.folders.as_ref().and_then(|folders| folders.work_before_hello()) {
+        if let Some(storing) = self.folders.as_ref().and_then(|folders| folders.work_before_hello())
+        {
             // The coordinator is reachable now, but would not keep an idle stream.
             drop(stream);
             self.home.introduce(peer, self.coordinators.peers());
@@ -214,7 +225,8 @@ impl SessionTask {
         self.home.set(peer, std::mem::take(&mut welcome.storage_endpoints));
         self.home.set_coordinators(self.coordinators.peers());
         let lease_ms = welcome.lease_ms;
-        // The leader's lease timer starts at the host's `Hello` message, so the host can safely start its first lease from that time too.
+        // The leader's lease timer starts at the host's `Hello` message, so the host can safely
+        // start its first lease from that time too.
         self.renew(&Lease { sent_ms, lease_ms, now: welcome.now });
         *welcomed = true;
         self.tell(FromSession::Welcome { welcome, restarted }).await?;
@@ -247,8 +259,10 @@ impl SessionTask {
     ) -> Result<(), Error> {
         loop {
             let patience_ms = self.lease.lock().patience(boottime_ms(), lease_ms);
-            let frame =
-                tokio::time::timeout(Duration::from_millis(patience_ms), self.receive(receive, is_released));
+            let frame = tokio::time::timeout(
+                Duration::from_millis(patience_ms),
+                self.receive(receive, is_released),
+            );
             let frame = frame.await.map_err(|_| Error::Silence)??.ok_or(Error::Closed)?;
             match frame {
                 Frame::Message { number, message } => {
@@ -279,14 +293,18 @@ impl SessionTask {
         }
     }
 
-    /// Receives the next frame. Its message is `None` if it was only an older leader's request for attempt details.
+    /// Receives the next frame. Its message is `None` if it was only an older leader's request for
+    /// attempt details.
     async fn receive(
         &self,
         receive: &mut ReceiveHalf,
         is_released: bool,
     ) -> Result<Option<Frame<Option<LeaderMessage>>>, StreamError> {
         if !is_released {
-            return Ok(receive.receive::<Frame<LeaderMessage>>().await?.map(|frame| frame.map(Some)));
+            return Ok(receive
+                .receive::<Frame<LeaderMessage>>()
+                .await?
+                .map(|frame| frame.map(Some)));
         }
         let frame = receive.receive::<Frame<released::LeaderMessage>>().await?;
         if let Some(Frame::Message { message: released::LeaderMessage::TellFailures, .. }) = frame {
@@ -308,7 +326,8 @@ impl SessionTask {
         lease_ms: u64,
         is_released: bool,
     ) -> Result<(), Error> {
-        let mut pings = tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
+        let mut pings =
+            tokio::time::interval(Duration::from_millis(LeaseClock::ping_interval_ms(lease_ms)));
         pings.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut gathered = session::Acks::default();
         loop {
@@ -341,7 +360,8 @@ impl SessionTask {
     }
 }
 
-/// Converts a frame for a leader of an older release. [`Outgoing::push`] has already split the message, so one old message results.
+/// Converts a frame for a leader of an older release. [`Outgoing::push`] has already split the
+/// message, so one old message results.
 fn to_released(frame: Frame<HostMessage>) -> Option<Frame<released::HostMessage>> {
     let Frame::Message { number, message } = frame else { return None };
     let message = released::HostMessage::for_leader(message, true).pop()?;
@@ -358,7 +378,10 @@ struct Acks {
 }
 
 /// Receives the next part of the handshake, waiting at most `patience_ms`.
-async fn answer<T: DeserializeOwned>(receive: &mut ReceiveHalf, patience_ms: u64) -> Result<T, Error> {
+async fn answer<T: DeserializeOwned>(
+    receive: &mut ReceiveHalf,
+    patience_ms: u64,
+) -> Result<T, Error> {
     let answer = tokio::time::timeout(Duration::from_millis(patience_ms), receive.receive()).await;
     answer.map_err(|_| Error::Slow(patience_ms))??.ok_or(Error::Closed)
 }

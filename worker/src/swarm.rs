@@ -1,9 +1,10 @@
-//! Downloads large files of the cluster's storage from the peers that the coordinator names, and serves them to other peers
-//! (`lote_shared::protocol::swarm`).
+//! Downloads large files of the cluster's storage from the peers that the coordinator names, and
+//! serves them to other peers (`lote_shared::protocol::swarm`).
 //!
-//! All tasks of the host that need a file share one download. The download keeps a stream to the coordinator that this host has its session
-//! with, and pulls from the first source named there. It switches to the next source if that one times out, disconnects, stalls or sends
-//! wrong bytes. Chunks already received are kept.
+//! All tasks of the host that need a file share one download. The download keeps a stream to the
+//! coordinator that this host has its session with, and pulls from the first source named there. It
+//! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
+//! Chunks already received are kept.
 
 use crate::attempt::own::failed;
 use crate::attempt::transfer::Error;
@@ -13,9 +14,13 @@ use lote_shared::chunks::fetch::{self, Get, bring};
 use lote_shared::chunks::swarm::{Leave, Puller, serve_pulls};
 use lote_shared::chunks::{ChunkId, ChunkStore, Manifest, Piece, Tree};
 use lote_shared::network::rate::Rate;
-use lote_shared::network::{Incoming, Multiaddr, Network, OpenError, Patient, PeerId, Protocol, Stream};
+use lote_shared::network::{
+    Incoming, Multiaddr, Network, OpenError, Patient, PeerId, Protocol, Stream,
+};
 use lote_shared::protocol::data::{self, StreamError};
-use lote_shared::protocol::swarm::{ADDRESSES_MAX, LEAST, Request, Response, SOURCES_MAX, Source, Trouble};
+use lote_shared::protocol::swarm::{
+    ADDRESSES_MAX, LEAST, Request, Response, SOURCES_MAX, Source, Trouble,
+};
 use lote_shared::turns::Turns;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,8 +28,8 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
-/// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles count separately, so that small files do
-/// not wait for large ones.
+/// The limit on concurrent downloads, each with a chunk or two in memory. Large files and bundles
+/// count separately, so that small files do not wait for large ones.
 const DOWNLOADS_MAX: usize = 8;
 /// The maximum number of peers that download from this host at once; each keeps a chunk in memory.
 const PULLS_MAX: usize = 32;
@@ -32,7 +37,8 @@ const PULLS_MAX: usize = 32;
 const SILENCE: Duration = Duration::from_millis(800);
 /// The timeout for connecting to a source.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
-/// The number of chunks to download between two checks whether a progress report to the coordinator is due.
+/// The number of chunks to download between two checks whether a progress report to the coordinator
+/// is due.
 const PART: usize = 32;
 /// The number of bytes between two progress reports.
 const TELL_EVERY: u64 = 4 * 1024 * 1024;
@@ -76,7 +82,8 @@ pub struct Swarm {
 impl Rates {
     /// Takes the limits in Mbit/s; `None`: unlimited.
     pub fn of_mbit(upload: Option<u64>, download: Option<u64>) -> Rates {
-        let rate = |mbit: Option<u64>| Rate::new(mbit.map(|mbit| mbit.saturating_mul(1_000_000) / 8));
+        let rate =
+            |mbit: Option<u64>| Rate::new(mbit.map(|mbit| mbit.saturating_mul(1_000_000) / 8));
         Rates { upload: rate(upload), download: rate(download) }
     }
 }
@@ -125,19 +132,25 @@ impl Swarm {
         self.turn_in(&self.room, content).await
     }
 
-    /// Like [`Swarm::turn`], for a bundle of small files. Bundles have their own slots, so large files do not delay them.
+    /// Like [`Swarm::turn`], for a bundle of small files. Bundles have their own slots, so large
+    /// files do not delay them.
     pub async fn turn_of(&self, bundle: &Bundle) -> Result<Turn<'_>, Error> {
         self.turn_in(&self.room_of_bundles, bundle.id).await
     }
 
-    async fn turn_in<'a>(&'a self, room: &'a Semaphore, content: ChunkId) -> Result<Turn<'a>, Error> {
+    async fn turn_in<'a>(
+        &'a self,
+        room: &'a Semaphore,
+        content: ChunkId,
+    ) -> Result<Turn<'a>, Error> {
         let stopped = |_| Error::Broken("the worker stops".into());
         let alone = self.downloads.of(content).lock_owned().await;
         let room = room.acquire().await.map_err(stopped)?;
         Ok(Turn { swarm: self, _alone: alone, _room: room })
     }
 
-    /// Returns the addresses at which peers can reach this host. Loopback is included only if the host listens nowhere else.
+    /// Returns the addresses at which peers can reach this host. Loopback is included only if the
+    /// host listens nowhere else.
     fn reachable(&self) -> Vec<String> {
         let (near, far): (Vec<String>, Vec<String>) = self
             .network
@@ -151,7 +164,8 @@ impl Swarm {
     }
 }
 
-/// Small files that are downloaded together. The same files in the same order give the same bundle on every host.
+/// Small files that are downloaded together. The same files in the same order give the same bundle
+/// on every host.
 #[derive(Debug)]
 pub struct Bundle {
     pub id: ChunkId,
@@ -174,7 +188,11 @@ impl Bundle {
                 length += content.length;
             }
         }
-        (length >= LEAST).then(|| Bundle { id: ChunkId(*hash.finalize().as_bytes()), length, chunks })
+        (length >= LEAST).then(|| Bundle {
+            id: ChunkId(*hash.finalize().as_bytes()),
+            length,
+            chunks,
+        })
     }
 
     pub fn is_here(&self, cache: &ChunkStore) -> bool {
@@ -190,8 +208,8 @@ pub struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Downloads all of the content into the cache, or into a file from which the cache can read it. False: this coordinator does not
-    /// support the swarm protocol, and nothing was done.
+    /// Downloads all of the content into the cache, or into a file from which the cache can read
+    /// it. False: this coordinator does not support the swarm protocol, and nothing was done.
     pub async fn bring(
         self,
         coordinator: PeerId,
@@ -219,7 +237,8 @@ impl Turn<'_> {
     ) -> Result<bool, Error> {
         let swarm = self.swarm;
         let opened =
-            tokio::time::timeout(OPEN_WITHIN * 3, swarm.network.open(coordinator, Protocol::Swarm)).await;
+            tokio::time::timeout(OPEN_WITHIN * 3, swarm.network.open(coordinator, Protocol::Swarm))
+                .await;
         let stream = match opened.unwrap_or(Err(OpenError::Timeout)) {
             Ok(stream) => stream,
             Err(OpenError::NotServed) => return Ok(false),
@@ -259,7 +278,8 @@ impl Turn<'_> {
 struct Download<'a> {
     swarm: &'a Swarm,
     coordinator: PeerId,
-    /// The stream to the coordinator. `None` once it breaks; the download then uses only the sources that it already knows.
+    /// The stream to the coordinator. `None` once it breaks; the download then uses only the
+    /// sources that it already knows.
     plan: Option<Patient>,
     /// The sources that have not been tried yet, best first.
     sources: VecDeque<Source>,
@@ -310,7 +330,9 @@ impl Download<'_> {
                 Source::Coordinator => &mut self.downloaded.from_coordinator,
             };
             let pulled = puller
-                .pull(&swarm.cache, &swarm.arriving, &swarm.rates.download, ids, &mut |bytes| *have += bytes)
+                .pull(&swarm.cache, &swarm.arriving, &swarm.rates.download, ids, &mut |bytes| {
+                    *have += bytes
+                })
                 .await;
             let why = match pulled {
                 Ok(()) => return Ok(()),
@@ -349,9 +371,13 @@ impl Download<'_> {
                 Source::Coordinator => (self.coordinator, self.swarm.idle),
                 Source::Host { peer, addresses } => {
                     let Ok(peer) = peer.parse::<PeerId>() else { continue };
-                    let known =
-                        addresses.iter().take(ADDRESSES_MAX).filter_map(|address| address.parse().ok());
-                    known.for_each(|address: Multiaddr| self.swarm.network.add_address(peer, address));
+                    let known = addresses
+                        .iter()
+                        .take(ADDRESSES_MAX)
+                        .filter_map(|address| address.parse().ok());
+                    known.for_each(|address: Multiaddr| {
+                        self.swarm.network.add_address(peer, address)
+                    });
                     (peer, SILENCE)
                 }
             };
@@ -359,8 +385,10 @@ impl Download<'_> {
             let within = if source == Source::Coordinator { OPEN_WITHIN * 3 } else { OPEN_WITHIN };
             match tokio::time::timeout(within, open).await.unwrap_or(Err(OpenError::Timeout)) {
                 Ok(stream) => {
-                    self.current =
-                        Some((source, Puller::new(Patient::new(stream, silence), self.target.clone())));
+                    self.current = Some((
+                        source,
+                        Puller::new(Patient::new(stream, silence), self.target.clone()),
+                    ));
                     return Ok(true);
                 }
                 Err(error) => {
@@ -375,7 +403,9 @@ impl Download<'_> {
     /// Reports progress to the coordinator, if enough has arrived since the last report.
     async fn tell(&mut self) {
         let have = self.downloaded.from_workers + self.downloaded.from_coordinator;
-        let Some(plan) = self.plan.as_mut().filter(|_| have >= self.told + TELL_EVERY) else { return };
+        let Some(plan) = self.plan.as_mut().filter(|_| have >= self.told + TELL_EVERY) else {
+            return;
+        };
         self.told = have;
         let told = async {
             data::send(plan, &Request::Progress { have }).await?;

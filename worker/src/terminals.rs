@@ -1,7 +1,8 @@
 //! The terminals of this host's tasks, and their viewers: the connections that show them to people.
 //!
-//! The keeper holds the descriptors, so tasks do not notice a restart of the worker. Without a viewer the program in a
-//! terminal keeps running, and its last output is kept ([`screen`]). With viewers, the slowest viewer throttles the output.
+//! The keeper holds the descriptors, so tasks do not notice a restart of the worker. Without a
+//! viewer the program in a terminal keeps running, and its last output is kept ([`screen`]). With
+//! viewers, the slowest viewer throttles the output.
 
 mod screen;
 
@@ -24,8 +25,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The steps taken for a terminal without a viewer, each with its delay. At first the program waits, as a lost connection may come back.
-/// Processes that survive the hang-up are killed.
+/// The steps taken for a terminal without a viewer, each with its delay. At first the program
+/// waits, as a lost connection may come back. Processes that survive the hang-up are killed.
 const ALONE: [(Step, Duration); 3] = [
     (Step::Release, Duration::from_secs(30)),
     (Step::Signal(libc::SIGHUP), Duration::from_secs(600)),
@@ -33,7 +34,8 @@ const ALONE: [(Step, Duration); 3] = [
 ];
 /// How long a program's last output stays available after it exits.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// How long to wait for a terminal to appear, since its process or the worker may still be starting.
+/// How long to wait for a terminal to appear, since its process or the worker may still be
+/// starting.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
@@ -78,7 +80,10 @@ impl Terminals {
             match all.descriptor(&key).await {
                 Some(descriptor) => terminal.run(descriptor).await,
                 None => {
-                    tracing::warn!(attempt = key, "could not get the terminal of an attempt from the keeper")
+                    tracing::warn!(
+                        attempt = key,
+                        "could not get the terminal of an attempt from the keeper"
+                    )
                 }
             }
             sleep(KEPT_FOR).await;
@@ -121,8 +126,14 @@ impl Terminals {
         None
     }
 
-    /// Opens a view of an attempt's terminal from byte offset `after`; `None` shows the current screen.
-    pub async fn look(&self, key: &str, size: TerminalSize, after: Option<u64>) -> Result<View, String> {
+    /// Opens a view of an attempt's terminal from byte offset `after`; `None` shows the current
+    /// screen.
+    pub async fn look(
+        &self,
+        key: &str,
+        size: TerminalSize,
+        after: Option<u64>,
+    ) -> Result<View, String> {
         let terminal = self.open.lock().get(key).cloned();
         let terminal = terminal.ok_or("the task has no terminal, or has ended")?;
         let found = timeout(FOUND_WITHIN, terminal.descriptor.wait()).await;
@@ -214,7 +225,8 @@ impl Terminal {
                         self.news.send_replace(());
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    // Stop reading: the kernel returns an error once the last program has closed the terminal.
+                    // Stop reading: the kernel returns an error once the last program has closed
+                    // the terminal.
                     _ => break,
                 },
                 () = self.moved.notified() => {}

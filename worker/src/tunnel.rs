@@ -1,7 +1,8 @@
-//! Tunnels between coordinators and running tasks (`protocol::tunnel`). A tunnel leads to a task's terminal, to a new process in the task,
-//! or to a port of this machine.
+//! Tunnels between coordinators and running tasks (`protocol::tunnel`). A tunnel leads to a task's
+//! terminal, to a new process in the task, or to a port of this machine.
 //!
-//! Port tunnels connect only to the loopback addresses, where this machine's tasks can reach the ports as well.
+//! Port tunnels connect only to the loopback addresses, where this machine's tasks can reach the
+//! ports as well.
 
 use crate::attempt::actor::{AttemptName, key};
 use crate::files::Roots;
@@ -29,7 +30,8 @@ pub struct TunnelTargets {
     pub keeper: std::path::PathBuf,
 }
 
-/// Accepts tunnel streams until the network shuts down. The network layer limits the number of streams.
+/// Accepts tunnel streams until the network shuts down. The network layer limits the number of
+/// streams.
 pub async fn serve(mut incoming: Incoming, reach: TunnelTargets) {
     while let Some((peer, stream)) = incoming.next().await {
         let reach = reach.clone();
@@ -95,15 +97,19 @@ impl TunnelTargets {
                 ];
                 let connected = timeout(CONNECT_WITHIN, TcpStream::connect(&addresses[..])).await;
                 let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-                connected
-                    .map(TunnelEnd::Port)
-                    .map_err(|error| format!("nothing answers at port {port} of the task's machine: {error}"))
+                connected.map(TunnelEnd::Port).map_err(|error| {
+                    format!("nothing answers at port {port} of the task's machine: {error}")
+                })
             }
         }
     }
 }
 
-async fn show(mut view: View, mut send: SendHalf, mut receive: ReceiveHalf) -> Result<(), StreamError> {
+async fn show(
+    mut view: View,
+    mut send: SendHalf,
+    mut receive: ReceiveHalf,
+) -> Result<(), StreamError> {
     let keyboard = view.keyboard();
     let writes = async {
         while let Some(bytes) = view.next().await {

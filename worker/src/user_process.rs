@@ -1,7 +1,8 @@
 //! Does the worker's work on a user's own files in a child process of that user. Blocking.
 //!
-//! The child has only the user's rights, and none of the worker's descriptors, caches or keys. It asks for the bytes of stored trees over
-//! its socket. A child serves one request at a time, and then waits a minute for the user's next one.
+//! The child has only the user's rights, and none of the worker's descriptors, caches or keys. It
+//! asks for the bytes of stored trees over its socket. A child serves one request at a time, and
+//! then waits a minute for the user's next one.
 
 mod child;
 mod wire;
@@ -30,10 +31,12 @@ const OUTPUT_WITHIN: Duration = Duration::from_secs(10);
 /// A child is silent while it hashes the user's files, which may be large.
 const DELIVERY_SILENCE_MAX: Duration = Duration::from_secs(3_600);
 
-/// The children without work, each with the time of its last answer. The workers of one process share them.
+/// The children without work, each with the time of its last answer. The workers of one process
+/// share them.
 static IDLE: Mutex<Vec<(UserProcess, u64)>> = Mutex::new(Vec::new());
 
-/// Writes results into `folder`, and stops at the first failure. `open` returns a reader of one of the order's trees.
+/// Writes results into `folder`, and stops at the first failure. `open` returns a reader of one of
+/// the order's trees.
 pub fn deliver<R: Read + Seek>(
     user: Option<&User>,
     folder: String,
@@ -41,8 +44,10 @@ pub fn deliver<R: Read + Seek>(
     open: impl Fn(Manifest) -> R,
 ) -> io::Result<Vec<Result<Delivery, String>>> {
     let mut process = UserProcess::take(user)?;
-    let mut message = process
-        .ask(&ChildRequest::Deliver { folder, order: Box::new(order.clone()) }, DELIVERY_SILENCE_MAX)?;
+    let mut message = process.ask(
+        &ChildRequest::Deliver { folder, order: Box::new(order.clone()) },
+        DELIVERY_SILENCE_MAX,
+    )?;
 
     let mut current = None;
     while let ChildMessage::Read { tree, offset } = message {
@@ -70,7 +75,8 @@ pub fn read_end(user: &User, path: &str) -> io::Result<String> {
 
 /// Adds a line to one of the user's output files.
 pub fn append(user: &User, path: &str, line: &str) -> io::Result<()> {
-    ask_about_output(user, &ChildRequest::Append { path: path.to_owned(), line: line.to_owned() }).map(drop)
+    ask_about_output(user, &ChildRequest::Append { path: path.to_owned(), line: line.to_owned() })
+        .map(drop)
 }
 
 fn ask_about_output(user: &User, request: &ChildRequest) -> io::Result<String> {
@@ -137,8 +143,9 @@ impl UserProcess {
     /// A failed read goes to the child, so that the child can remove its draft and save its record.
     fn send_block(&mut self, tree: &mut (impl Read + Seek), offset: u64) -> io::Result<()> {
         let mut block = Vec::new();
-        let read =
-            tree.seek(SeekFrom::Start(offset)).and_then(|_| tree.take(CHUNK as u64).read_to_end(&mut block));
+        let read = tree
+            .seek(SeekFrom::Start(offset))
+            .and_then(|_| tree.take(CHUNK as u64).read_to_end(&mut block));
         let length: wire::BlockLength =
             read.map_err(|error| format!("the stored result cannot be fetched: {error}"));
 

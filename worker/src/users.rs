@@ -1,11 +1,13 @@
 //! The users that tasks run as (`pools-and-nodes.md` §12).
 //!
-//! A root worker gives each identity of a pool its own user id. The ids are the same on every node of the pool, and come from a range that
-//! systems leave free (systemd's *Users, Groups, UIDs and GIDs*). They are not added to the passwd database, so name look-ups fail. All
-//! users of a pool share one exclusive group, which gives them access to the node's root.
+//! A root worker gives each identity of a pool its own user id. The ids are the same on every node
+//! of the pool, and come from a range that systems leave free (systemd's *Users, Groups, UIDs and
+//! GIDs*). They are not added to the passwd database, so name look-ups fail. All users of a pool
+//! share one exclusive group, which gives them access to the node's root.
 //!
-//! A person's job never uses the pool's users. The job's tasks run as that person if a trusted machine has verified the person's identity,
-//! and otherwise under an id of that person's own from the same range.
+//! A person's job never uses the pool's users. The job's tasks run as that person if a trusted
+//! machine has verified the person's identity, and otherwise under an id of that person's own from
+//! the same range.
 //!
 //! A worker that is not root cannot switch users, so all its tasks run as the worker's user.
 
@@ -17,7 +19,9 @@ pub mod rights;
 
 use ids::{is_pool_id, number};
 use lote_keeper::users::Credentials;
-use lote_shared::model::{AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity};
+use lote_shared::model::{
+    AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity,
+};
 use lote_shared::protocol::host::NodeGrant;
 use serde::Deserialize;
 use std::path::Path;
@@ -53,7 +57,8 @@ impl TaskUsers {
         Self::NAMES.into_iter().find(|(_, users)| *users == self).map_or("", |(name, _)| name)
     }
 
-    /// Returns the requested mode, or why it is impossible. A root worker defaults to `Own`, so tasks run as root only on request.
+    /// Returns the requested mode, or why it is impossible. A root worker defaults to `Own`, so
+    /// tasks run as root only on request.
     pub fn choose(wanted: Option<TaskUsers>, data_dir: &Path) -> Result<TaskUsers, String> {
         let is_root = rustix::process::geteuid().is_root();
         match wanted {
@@ -69,7 +74,8 @@ impl TaskUsers {
         }
     }
 
-    /// Returns the group that gives a job's tasks, but no other person's, access to the job's container, preparation and package folders.
+    /// Returns the group that gives a job's tasks, but no other person's, access to the job's
+    /// container, preparation and package folders.
     pub fn group_of_job(self, owner: Option<&Owner>, node: &NodeGrant) -> u32 {
         match owner {
             Some(owner) => id_of(owner),
@@ -96,12 +102,14 @@ impl TaskUsers {
             }
         };
         let of_job = self.group_of_job(owner, node);
-        user.groups
-            .extend((![user.credentials.group, user.credentials.also].contains(&of_job)).then_some(of_job));
+        user.groups.extend(
+            (![user.credentials.group, user.credentials.also].contains(&of_job)).then_some(of_job),
+        );
         Ok(Some(user))
     }
 
-    /// The user of a task, or of the start task; `None` = the worker's. `serves_root`: see [`crate::WorkerConfig`].
+    /// The user of a task, or of the start task; `None` = the worker's. `serves_root`: see
+    /// [`crate::WorkerConfig`].
     fn of(
         self,
         serves_root: bool,
@@ -116,18 +124,20 @@ impl TaskUsers {
         if let UserIdentity::Person(person) = identity {
             if ids::is_claimed(person.user) {
                 return refused(format!(
-                    "the task is to run as {} with user id {}, which this worker has given to other tasks; the person needs another id",
+                    "the task is to run as {} with user id {}, which this worker has given to \
+                     other tasks; the person needs another id",
                     person.name, person.user
                 ));
             }
             let is_allowed = if person.is_root() { serves_root } else { self == TaskUsers::People };
             return match is_allowed {
                 true => Ok(Some(User::person(person, group_of(node)))),
-                false if person.is_root() => {
-                    refused("the task is to run as root, which only a `lote up` of root allows".to_owned())
-                }
+                false if person.is_root() => refused(
+                    "the task is to run as root, which only a `lote up` of root allows".to_owned(),
+                ),
                 false => refused(format!(
-                    "the task is to run as {}, which the worker does not allow (`--task-users people` would)",
+                    "the task is to run as {}, which the worker does not allow (`--task-users \
+                     people` would)",
                     person.name
                 )),
             };
@@ -138,11 +148,17 @@ impl TaskUsers {
         let pool = pool_of(node);
         let of_pool = group_of(node);
         let (name, user, group) = match identity {
-            UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. } if self == TaskUsers::Machine => {
+            UserIdentity::AutoUser { elevation: ElevationLevel::Admin, .. }
+                if self == TaskUsers::Machine =>
+            {
                 ("root", 0, 0)
             }
             UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } if ids::are_scarce() => {
-                return refused("the worker's container has too few user ids for a user of each task; use the scope `pool`".to_owned());
+                return refused(
+                    "the worker's container has too few user ids for a user of each task; use the \
+                     scope `pool`"
+                        .to_owned(),
+                );
             }
             UserIdentity::AutoUser { scope: AutoUserScope::Task, .. } => {
                 let task = task.map_or_else(|| "start".to_owned(), |task| task.to_string());
@@ -159,15 +175,17 @@ impl TaskUsers {
             UserIdentity::Account(account) => {
                 let name = account.name.as_str();
                 match account.ids {
-                    _ if self == TaskUsers::Machine && account.elevation == ElevationLevel::Admin => {
+                    _ if self == TaskUsers::Machine
+                        && account.elevation == ElevationLevel::Admin =>
+                    {
                         (name, 0, 0)
                     }
                     None => (name, number(&["account", &pool, name]), of_pool),
                     Some((user, group)) if self == TaskUsers::Machine => (name, user, group),
                     Some((user, _)) => {
                         return refused(format!(
-                            "user account `{name}` asks for user id {user} of the machine, which the host does not \
-                             allow (`--task-users machine` on its worker would)"
+                            "user account `{name}` asks for user id {user} of the machine, which \
+                             the host does not allow (`--task-users machine` on its worker would)"
                         ));
                     }
                 }
@@ -205,7 +223,12 @@ impl User {
     /// Returns the user for a person, with the pool's group added for access to the node's root.
     fn person(person: &Person, of_pool: u32) -> User {
         let credentials = Credentials { user: person.user, group: person.group, also: of_pool };
-        User { name: person.name.clone(), credentials, groups: person.groups.clone(), is_person: true }
+        User {
+            name: person.name.clone(),
+            credentials,
+            groups: person.groups.clone(),
+            is_person: true,
+        }
     }
 
     /// Whether the user exists only for a pool, and so has no files outside the node.
@@ -274,7 +297,11 @@ mod tests {
         let p2 = node("p", "n2");
         let other = node("q", "n1");
         let shared = of(&auto(Pool, NonAdmin), &p1, task(1));
-        assert_eq!(shared, of(&auto(Pool, NonAdmin), &p2, task(2)), "all of the pool, on every node");
+        assert_eq!(
+            shared,
+            of(&auto(Pool, NonAdmin), &p2, task(2)),
+            "all of the pool, on every node"
+        );
         let account = account(None);
         let all = [
             shared,
@@ -287,7 +314,9 @@ mod tests {
         let users: std::collections::BTreeSet<u32> = all.iter().map(|one| one.user).collect();
         assert_eq!(users.len(), all.len());
         assert!(users.iter().all(|user| (POOL_IDS_FIRST..0x8000_0000).contains(user)));
-        assert!(all[..5].iter().all(|one| one.also == group_of(&p1)) && all[5].also != group_of(&p1));
+        assert!(
+            all[..5].iter().all(|one| one.also == group_of(&p1)) && all[5].also != group_of(&p1)
+        );
     }
 
     #[test]
@@ -313,7 +342,10 @@ mod tests {
         let identity = UserIdentity::Person(Box::new(root));
         for (_, users) in TaskUsers::NAMES {
             assert!(users.of(false, &identity, &node, task(1)).is_err());
-            assert_eq!(users.of(true, &identity, &node, task(1)).unwrap().unwrap().credentials.user, 0);
+            assert_eq!(
+                users.of(true, &identity, &node, task(1)).unwrap().unwrap().credentials.user,
+                0
+            );
         }
     }
 
@@ -333,7 +365,8 @@ mod tests {
         for identity in [auto(AutoUserScope::Task, ElevationLevel::Admin), account(Some((0, 0)))] {
             assert_eq!(id(TaskUsers::Machine, &identity, Some(&ann), "q"), own);
         }
-        for other in [None, Some(Owner::named("bob")), Some(Owner { later_id: Some(1_002), ..ann })] {
+        for other in [None, Some(Owner::named("bob")), Some(Owner { later_id: Some(1_002), ..ann })]
+        {
             assert_ne!(id(TaskUsers::People, &plain, other.as_ref(), "p"), own);
         }
     }
@@ -344,14 +377,18 @@ mod tests {
         let node = node("p", "n");
         let name = task(1);
         let user = |users: TaskUsers, identity: &UserIdentity| {
-            users.of(false, identity, &node, name).map(|user| user.map(|user| user.credentials.user))
+            users
+                .of(false, identity, &node, name)
+                .map(|user| user.map(|user| user.credentials.user))
         };
         assert_eq!(user(TaskUsers::Worker, &admin), Ok(None));
         assert_eq!(user(TaskUsers::Machine, &admin), Ok(Some(0)));
         assert!(user(TaskUsers::Own, &admin).unwrap().unwrap() >= POOL_IDS_FIRST);
         let account = account(Some((0, 0)));
         assert_eq!(user(TaskUsers::Machine, &account), Ok(Some(0)));
-        assert!(user(TaskUsers::Own, &account).unwrap_err().message.contains("--task-users machine"));
+        assert!(
+            user(TaskUsers::Own, &account).unwrap_err().message.contains("--task-users machine")
+        );
         for users in TaskUsers::NAMES {
             let failure = user(users.1, &UserIdentity::NoAccount("b".into())).unwrap_err();
             assert_eq!(

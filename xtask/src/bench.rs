@@ -1,4 +1,5 @@
-//! Benchmarks. Each prints its results next to a baseline measured in the same run on the same machine.
+//! Benchmarks. Each prints its results next to a baseline measured in the same run on the same
+//! machine.
 
 use crate::clients;
 use crate::dist;
@@ -14,31 +15,40 @@ use std::process::Command;
 pub enum Bench {
     /// One large blob through HTTP, beside nginx and `dd conv=fsync`; needs root, nginx and curl.
     Blob,
-    /// `lote job list`, `job submit`, `status` and `run` with a thousand jobs in the list, beside the start of a process.
+    /// `lote job list`, `job submit`, `status` and `run` with a thousand jobs in the list, beside
+    /// the start of a process.
     Commands,
-    /// What the console's page of a job of a million tasks costs, looked at by nobody and by twenty; needs Chromium.
+    /// What the console's page of a job of a million tasks costs, looked at by nobody and by
+    /// twenty; needs Chromium.
     Console,
     /// `true` tasks per second and CPU per task on two slots, beside `xargs -P2`.
     Dispatch,
     /// One file to many hosts over slow links, beside the floor and plain HTTP; needs root.
     Distribute,
-    /// What a million ended tasks cost a coordinator: memory, disk, the time of a restart and of a page.
+    /// What a million ended tasks cost a coordinator: memory, disk, the time of a restart and of a
+    /// page.
     Ended,
-    /// Leader killed → next accepted write and next task start, on hosts made of network namespaces; needs root.
+    /// Leader killed → next accepted write and next task start, on hosts made of network
+    /// namespaces; needs root.
     Failover,
-    /// A project with a virtualenv to machines that lack it, beside `rsync -a`; needs root and rsync.
+    /// A project with a virtualenv to machines that lack it, beside `rsync -a`; needs root and
+    /// rsync.
     Folder,
-    /// Calls of Python functions through `lote.Executor`, beside submitit and `ProcessPoolExecutor`.
+    /// Calls of Python functions through `lote.Executor`, beside submitit and
+    /// `ProcessPoolExecutor`.
     Functions,
-    /// A task's end → the start of the one that depends on it, on one coordinator and on three; needs root.
+    /// A task's end → the start of the one that depends on it, on one coordinator and on three;
+    /// needs root.
     Latency,
     /// What a job of a million tasks does to everybody else's writes.
     LargeJobs,
-    /// Tasks a second that one leader hands out to hosts which start no processes, and what each costs it.
+    /// Tasks a second that one leader hands out to hosts which start no processes, and what each
+    /// costs it.
     Leader,
     /// How long each kind of request keeps everybody else from the state, with a million tasks.
     Lock,
-    /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU time.
+    /// `squeue --me` and `scancel --me` behind 15 000 jobs and a million tasks of others; needs GNU
+    /// time.
     LongQueue,
     /// Applying an entry while a snapshot is built, and without.
     Snapshot,
@@ -62,16 +72,23 @@ pub const HUNDRED_STARTS: [&str; 7] = [
     "checks.checkpoint_ms=10000",
 ];
 
-/// The runs of `bench sim`: the performance goal, the scenario, the number of seeds, and the scenario's overrides.
+/// The runs of `bench sim`: the performance goal, the scenario, the number of seeds, and the
+/// scenario's overrides.
 const SIMULATED: [(&str, &str, &str, &[&str]); 3] = [
     (
-        "3 coordinators, 10 hosts, 100 task starts a simulated second, faults on: 1000 simulated seconds for one of the CPU's",
+        "3 coordinators, 10 hosts, 100 task starts a simulated second, faults on: 1000 simulated \
+         seconds for one of the CPU's",
         "mixed-faults",
         // Sixteen seeds, because one seed in sixteen keeps a separate state for each coordinator.
         "16",
         &HUNDRED_STARTS,
     ),
-    ("10 000 nodes and 1 000 000 tasks: 60 s of CPU", "ten-thousand-nodes", "1", &["job.tasks=1000000"]),
+    (
+        "10 000 nodes and 1 000 000 tasks: 60 s of CPU",
+        "ten-thousand-nodes",
+        "1",
+        &["job.tasks=1000000"],
+    ),
     ("none; what sweeps for bugs run", "mixed-faults", "100", &[]),
 ];
 
@@ -85,7 +102,8 @@ const TRACED: [&[&str]; 6] = [
     &["raft", "--seed", "3"],
 ];
 
-/// Compares the simulator with a plain event loop that runs the same load without Lote (`simulations/baseline/toy.rs`).
+/// Compares the simulator with a plain event loop that runs the same load without Lote
+/// (`simulations/baseline/toy.rs`).
 fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     let mut toy_ns = None;
     steps.run("baseline: a toy on a plain event loop", || {
@@ -96,7 +114,8 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
         )?;
         let output = Command::new(&program).output().context("could not start the toy")?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let event_ns: f64 = text.trim().parse().with_context(|| format!("the toy printed `{text}`"))?;
+        let event_ns: f64 =
+            text.trim().parse().with_context(|| format!("the toy printed `{text}`"))?;
         println!("1 000 000 tasks on 10 000 nodes: {event_ns:.0} ns for an event");
         toy_ns = Some(event_ns);
         Ok(())
@@ -105,20 +124,28 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     for (goal, scenario, seeds, changes) in SIMULATED {
         steps.run(&format!("{scenario}; goal: {goal}"), || {
             let mut command = Command::new(lote.with_file_name("lote-sim"));
-            command.args(["sim", "sweep", scenario, "--jobs", "1", "--seeds", seeds, "--output", "json"]);
+            command.args([
+                "sim", "sweep", scenario, "--jobs", "1", "--seeds", seeds, "--output", "json",
+            ]);
             command.args(changes.iter().flat_map(|change| ["--set", change])).args(more);
             let output = command.output().context("could not start `lote sim sweep`")?;
             let text = String::from_utf8_lossy(&output.stdout);
-            anyhow::ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+            anyhow::ensure!(
+                output.status.success(),
+                "{text}{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
             let sweep: Value = serde_json::from_str(&text).context("it printed no JSON")?;
-            let figure = |name: &str| sweep[name].as_f64().with_context(|| format!("it printed no `{name}`"));
+            let figure = |name: &str| {
+                sweep[name].as_f64().with_context(|| format!("it printed no `{name}`"))
+            };
             let simulated = figure("virtualSeconds")?;
             let cpu = figure("cpuSeconds")?;
             let events = figure("events")?;
             let event_ns = cpu * 1e9 / events;
             println!(
-                "{simulated} simulated seconds in {cpu:.1} s of CPU: {:.0} for each; {events} events of {event_ns:.0} ns, \
-                 {:.0} times the baseline's",
+                "{simulated} simulated seconds in {cpu:.1} s of CPU: {:.0} for each; {events} \
+                 events of {event_ns:.0} ns, {:.0} times the baseline's",
                 simulated / cpu,
                 event_ns / toy_ns
             );
@@ -127,21 +154,28 @@ fn simulate(steps: &mut Steps, lote: &Path, more: &[String]) {
     }
 }
 
-/// Checks that the debug and the optimised simulator print the same output, which includes the trace.
+/// Checks that the debug and the optimised simulator print the same output, which includes the
+/// trace.
 fn compare_traces(optimised: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let print = |path: &Path| {
-        let output = Command::new(path.with_file_name("lote-sim")).arg("sim").args(arguments).output();
+        let output =
+            Command::new(path.with_file_name("lote-sim")).arg("sim").args(arguments).output();
         output.with_context(|| format!("could not start `{}`", path.display()))
     };
     let debug = print(&target().join("debug/lote"))?;
     let optimised = print(optimised)?;
     let text = String::from_utf8_lossy(&optimised.stdout);
     anyhow::ensure!(text.contains("trace "), "it tells no trace: {text}");
-    anyhow::ensure!(debug.stdout == optimised.stdout, "{}\n{text}", String::from_utf8_lossy(&debug.stdout));
+    anyhow::ensure!(
+        debug.stdout == optimised.stdout,
+        "{}\n{text}",
+        String::from_utf8_lossy(&debug.stdout)
+    );
     Ok(())
 }
 
-/// Builds `lote` with a cargo profile, or as [`dist`] does, and runs the bench against it; `more` goes to the bench.
+/// Builds `lote` with a cargo profile, or as [`dist`] does, and runs the bench against it; `more`
+/// goes to the bench.
 pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more: &[String]) {
     let example = match bench {
         Bench::Snapshot => Some("snapshot_latency"),
@@ -153,10 +187,15 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
     if let Some(example) = example {
         steps.run(&format!("bench {example}"), || {
             // The bench of the lock also requests the console's pages.
-            let package = if matches!(bench, Bench::Lock) { "lote-console" } else { "lote-coordinator" };
+            let package =
+                if matches!(bench, Bench::Lock) { "lote-console" } else { "lote-coordinator" };
             let example = ["--package", package, "--example", example];
             workspace::run(
-                cargo().args(["run", "--profile", profile, "--quiet"]).args(example).arg("--").args(more),
+                cargo()
+                    .args(["run", "--profile", profile, "--quiet"])
+                    .args(example)
+                    .arg("--")
+                    .args(more),
             )
         });
         return;
@@ -164,7 +203,9 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
     let built = if recorded {
         dist::run(steps).then(dist::program)
     } else {
-        steps.make("optimised build of lote", || Ok(workspace::build_optimised(profile)?.join("lote")))
+        steps.make("optimised build of lote", || {
+            Ok(workspace::build_optimised(profile)?.join("lote"))
+        })
     };
     let Some(lote) = built else { return };
     if let Bench::Sim = bench {
@@ -173,14 +214,17 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
     if let Bench::Traces = bench {
         if steps.run("debug build of lote", workspace::build_lote) {
             for arguments in TRACED {
-                steps.run(&format!("lote sim {}", arguments.join(" ")), || compare_traces(&lote, arguments));
+                steps.run(&format!("lote sim {}", arguments.join(" ")), || {
+                    compare_traces(&lote, arguments)
+                });
             }
         }
         return;
     }
     if matches!(bench, Bench::Leader | Bench::Ended | Bench::Console)
         && !steps.run("the hosts of the bench", || {
-            // Selecting the programs too keeps the features of the dependencies, so cargo reuses their build.
+            // Selecting the programs too keeps the features of the dependencies, so cargo reuses
+            // their build.
             let hosts = ["--package", "lote-tests", "--example", "lote-bench-hosts"];
             workspace::run(
                 cargo()
@@ -205,7 +249,12 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
         Bench::Latency => "latency.py",
         Bench::Leader => "leader.py",
         Bench::LongQueue => "long_queue.py",
-        Bench::LargeJobs | Bench::Lock | Bench::Snapshot | Bench::StoreAge | Bench::Sim | Bench::Traces => {
+        Bench::LargeJobs
+        | Bench::Lock
+        | Bench::Snapshot
+        | Bench::StoreAge
+        | Bench::Sim
+        | Bench::Traces => {
             return;
         }
     };
@@ -216,9 +265,10 @@ pub fn run(steps: &mut Steps, bench: Bench, profile: &str, recorded: bool, more:
             Bench::Functions => "functions",
             _ => "py16",
         })?;
+        let modules = ["tests", "tests/clients", "tests/cluster", "deploy/python"]
+            .map(|folder| root().join(folder));
         let modules =
-            ["tests", "tests/clients", "tests/cluster", "deploy/python"].map(|folder| root().join(folder));
-        let modules = std::env::join_paths(modules).context("the path of the workspace has a colon")?;
+            std::env::join_paths(modules).context("the path of the workspace has a colon")?;
         let mut command = Command::new(python);
         command
             .arg(root().join("tests/bench").join(script))

@@ -1,7 +1,9 @@
-//! The end-to-end tests of `tests/clients`: real client packages against a real cluster started with `lote up`.
+//! The end-to-end tests of `tests/clients`: real client packages against a real cluster started
+//! with `lote up`.
 //!
-//! Each generation of azure-batch has its own virtual environment in `target/clients/`, built from a file of pinned packages. An
-//! environment is reused until that file or the Python version changes.
+//! Each generation of azure-batch has its own virtual environment in `target/clients/`, built from
+//! a file of pinned packages. An environment is reused until that file or the Python version
+//! changes.
 
 use crate::pytest::Pytest;
 use crate::selection::{LONG_CLIENT_TESTS, NEWEST_SDK_TESTS, SHORT_CLIENT_TESTS};
@@ -13,17 +15,20 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The oldest generation of azure-batch. Its environment also serves all tests that do not depend on a generation.
+/// The oldest generation of azure-batch. Its environment also serves all tests that do not depend
+/// on a generation.
 pub const OLDEST: &str = "py14";
 const NEWEST: &str = "py16";
-/// The middle generation of azure-batch. It hardly differs from the newest, so only the documented workflow is tested with it.
+/// The middle generation of azure-batch. It hardly differs from the newest, so only the documented
+/// workflow is tested with it.
 const BETWEEN: &str = "py15";
 
 const WORKFLOW: &str = "test_workflow.py";
 /// The test that only [`real_lab`] runs.
 pub const REAL_LAB: &str = "test_packages_in_a_lab.py";
 
-/// Runs all tests but [`REAL_LAB`] with each generation, or those that `more` selects; `more` goes to pytest.
+/// Runs all tests but [`REAL_LAB`] with each generation, or those that `more` selects; `more` goes
+/// to pytest.
 pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
     let selection = [format!("--ignore={REAL_LAB}")];
     for generation in [OLDEST, NEWEST] {
@@ -37,7 +42,8 @@ pub fn run(steps: &mut Steps, others: &Others, more: &[String]) {
     }
 }
 
-/// Runs a whole lab in an emulated machine. The test runs alone and with an optimised build, because starved workers lose their leases.
+/// Runs a whole lab in an emulated machine. The test runs alone and with an optimised build,
+/// because starved workers lose their leases.
 pub fn real_lab(steps: &mut Steps, more: &[String]) {
     let built = steps.make("optimised build of lote", || workspace::build_optimised("release"));
     if !built.is_some_and(|programs| package::run(steps, Some(&programs))) {
@@ -67,7 +73,13 @@ pub fn rest_of_ci(steps: &mut Steps) {
     run_for_conformance(steps, NEWEST, NEWEST, &others, tests.collect());
 }
 
-fn run_some(steps: &mut Steps, generation: &str, others: &Others, files: &[String], more: &[String]) {
+fn run_some(
+    steps: &mut Steps,
+    generation: &str,
+    others: &Others,
+    files: &[String],
+    more: &[String],
+) {
     if let Some(pytest) = pytest(steps, generation, others) {
         pytest.more(more).run(steps, &format!("clients ({generation})"), files);
     }
@@ -84,7 +96,8 @@ fn run_for_conformance(
     let Some(pytest) = pytest(steps, generation, others) else { return };
     let run = format!("clients-{label}");
     selection.push(format!("--junitxml={}", conformance::results(&run).display()));
-    let second_tries = pytest.side_by_side("loadgroup").run(steps, &format!("clients ({label})"), &selection);
+    let second_tries =
+        pytest.side_by_side("loadgroup").run(steps, &format!("clients ({label})"), &selection);
     if let Err(error) = conformance::keep_second_tries(&run, &second_tries) {
         steps.run("results for the conformance page", || Err(error));
     }
@@ -100,7 +113,8 @@ pub fn python(steps: &mut Steps, generation: &str) -> Option<PathBuf> {
     steps.make(&format!("packages of {generation}"), || environment(generation))
 }
 
-/// Returns the Python of this generation's virtual environment, and creates the environment if it is missing.
+/// Returns the Python of this generation's virtual environment, and creates the environment if it
+/// is missing.
 pub fn environment(generation: &str) -> Result<PathBuf> {
     let requirements = root().join(format!("tests/clients/requirements/{generation}.txt"));
     let pinned = fs::read_to_string(&requirements)
@@ -116,7 +130,8 @@ pub fn environment(generation: &str) -> Result<PathBuf> {
         return Ok(python);
     }
     if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("could not remove {}", folder.display()))?;
+        fs::remove_dir_all(&folder)
+            .with_context(|| format!("could not remove {}", folder.display()))?;
     }
     workspace::run(Command::new(&base).args(["-m", "venv"]).arg(&folder))
         .context("on Debian the package python3-venv is needed for this")?;
@@ -149,8 +164,8 @@ fn version_of(python: &str) -> Result<String> {
     Ok(format!("Python {}", version.unwrap_or_default()))
 }
 
-/// The tools that tests need besides `lote` and the Python packages. A missing tool is skipped and noted in the summary, so that skipped
-/// tests are not mistaken for passes.
+/// The tools that tests need besides `lote` and the Python packages. A missing tool is skipped and
+/// noted in the summary, so that skipped tests are not mistaken for passes.
 #[derive(Debug, Default)]
 pub struct Others {
     /// The folder with the JavaScript package.
@@ -168,11 +183,15 @@ impl Others {
     fn quick_to_install(steps: &mut Steps) -> Others {
         if !(is_here("npm") && has_node()) {
             steps.note(
-                "the tests with the JavaScript package were NOT RUN: there is no npm with Node.js 20 or newer",
+                "the tests with the JavaScript package were NOT RUN: there is no npm with Node.js \
+                 20 or newer",
             );
             return Others::default();
         }
-        Others { javascript: steps.make("packages of JavaScript", javascript_packages), ..Others::default() }
+        Others {
+            javascript: steps.make("packages of JavaScript", javascript_packages),
+            ..Others::default()
+        }
     }
 
     /// Prepares all tools that the tests selected by `more` may need.
@@ -182,14 +201,23 @@ impl Others {
             steps.note("the tests with rclone were NOT RUN: there is no rclone (Debian: rclone)");
         }
         if !is_here("terraform") {
-            steps.note("the test with Terraform was NOT RUN: there is no terraform (conda-forge: terraform)");
+            steps.note(
+                "the test with Terraform was NOT RUN: there is no terraform (conda-forge: \
+                 terraform)",
+            );
         }
         let rust = steps.make("build of the client in Rust", rust_client);
         let slurm = steps.make("packages of programs for Slurm", || environment("slurm"));
-        // Build the packages only if their tests are selected, because the build takes half a minute.
+        // Build the packages only if their tests are selected, because the build takes half a
+        // minute.
         let has_packages = (more.is_empty() || more.iter().any(|word| word.contains("packages")))
             && package::run(steps, Some(&target().join("debug")));
-        Others { javascript, rust, slurm, packages: has_packages.then(|| target().join("packages")) }
+        Others {
+            javascript,
+            rust,
+            slurm,
+            packages: has_packages.then(|| target().join("packages")),
+        }
     }
 
     /// Passes the paths of the tools to the tests.
@@ -225,9 +253,14 @@ fn rust_client() -> Result<PathBuf> {
 /// Whether Node.js is new enough for the JavaScript package.
 fn has_node() -> bool {
     let output = Command::new("node").arg("--version").output();
-    let version =
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    let major = version.trim_start_matches('v').split('.').next().and_then(|major| major.parse::<u32>().ok());
+    let version = output
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
+    let major = version
+        .trim_start_matches('v')
+        .split('.')
+        .next()
+        .and_then(|major| major.parse::<u32>().ok());
     major.is_some_and(|major| major >= 20)
 }
 
@@ -248,7 +281,8 @@ fn javascript_packages() -> Result<PathBuf> {
         return Ok(folder);
     }
     for file in ["package.json", lock] {
-        fs::copy(from.join(file), folder.join(file)).with_context(|| format!("could not copy {file}"))?;
+        fs::copy(from.join(file), folder.join(file))
+            .with_context(|| format!("could not copy {file}"))?;
     }
     workspace::run(Command::new("npm").current_dir(&folder).args([
         "ci",

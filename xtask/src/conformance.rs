@@ -1,6 +1,7 @@
-//! Generates `docs/development/conformance.md`, which shows the tests that cover each scenario of the rules for jobs and tasks. It reads
-//! the JUnit files in `target/conformance`. A test's name lists its scenarios (`spec_j_d3_d4_…`, `test_spec_e_e1_…`,
-//! `spec_j_d11_to_d16_…`). A scenario counts as covered only if all of its tests passed.
+//! Generates `docs/development/conformance.md`, which shows the tests that cover each scenario of
+//! the rules for jobs and tasks. It reads the JUnit files in `target/conformance`. A test's name
+//! lists its scenarios (`spec_j_d3_d4_…`, `test_spec_e_e1_…`, `spec_j_d11_to_d16_…`). A scenario
+//! counts as covered only if all of its tests passed.
 
 use crate::workspace::{root, target};
 use anyhow::{Context, Result, bail};
@@ -40,7 +41,8 @@ fn keep(file: &Path, text: &str) -> Result<()> {
 /// Saves nextest's latest results for this profile, before the next run overwrites them.
 pub fn keep_nextest(profile: &str) -> Result<()> {
     let from = target().join("nextest").join(profile).join("junit.xml");
-    let text = fs::read_to_string(&from).with_context(|| format!("could not read {}", from.display()))?;
+    let text =
+        fs::read_to_string(&from).with_context(|| format!("could not read {}", from.display()))?;
     keep(&results("unit"), &text)
 }
 
@@ -53,7 +55,8 @@ pub fn keep_second_tries(run: &str, tests: &[String]) -> Result<()> {
 pub fn forget_results() -> Result<()> {
     let folder = target().join("conformance");
     if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("could not remove {}", folder.display()))?;
+        fs::remove_dir_all(&folder)
+            .with_context(|| format!("could not remove {}", folder.display()))?;
     }
     Ok(())
 }
@@ -61,7 +64,8 @@ pub fn forget_results() -> Result<()> {
 /// Regenerates the conformance page.
 pub fn write() -> Result<()> {
     let page = root().join(PAGE);
-    fs::write(&page, page_of_results()?).with_context(|| format!("could not write {}", page.display()))
+    fs::write(&page, page_of_results()?)
+        .with_context(|| format!("could not write {}", page.display()))
 }
 
 /// Fails if the conformance page does not match the test results.
@@ -70,7 +74,9 @@ pub fn check() -> Result<()> {
     if fs::read_to_string(root().join(PAGE)).is_ok_and(|page| page == found) {
         return Ok(());
     }
-    bail!("{PAGE} is not what this run came to: `cargo xtask conformance` writes it from the results");
+    bail!(
+        "{PAGE} is not what this run came to: `cargo xtask conformance` writes it from the results"
+    );
 }
 
 fn page_of_results() -> Result<String> {
@@ -78,9 +84,11 @@ fn page_of_results() -> Result<String> {
     let short_run = results(SHORT_RUN).exists().then_some(SHORT_RUN);
     for run in RUNS.into_iter().chain(short_run) {
         let file = results(run);
-        let text = fs::read_to_string(&file)
-            .with_context(|| format!("there are no results of `{run}`: run `cargo xtask test ci` first"))?;
-        let second_tries = fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
+        let text = fs::read_to_string(&file).with_context(|| {
+            format!("there are no results of `{run}`: run `cargo xtask test ci` first")
+        })?;
+        let second_tries =
+            fs::read_to_string(file.with_extension("second-tries")).unwrap_or_default();
         for (name, passed) in test_cases(&text) {
             let passed = passed || second_tries.lines().any(|test| bare_name(test) == name);
             for row in rows(&name) {
@@ -97,7 +105,8 @@ fn test_cases(junit: &str) -> Vec<(String, bool)> {
     let cases = junit.split("<testcase ").skip(1);
     let case = |text: &str| {
         // Match the attribute `name`, not `classname`.
-        let named = text.strip_prefix("name=\"").or_else(|| Some(text.split_once(" name=\"")?.1))?;
+        let named =
+            text.strip_prefix("name=\"").or_else(|| Some(text.split_once(" name=\"")?.1))?;
         let (name, _) = named.split_once('"')?;
         let name = bare_name(name);
         let body = text.split("</testcase>").next().unwrap_or_default();
@@ -123,8 +132,9 @@ fn rows(name: &str) -> BTreeSet<String> {
         match (letters, word[letters.len()..].parse::<u32>()) {
             (letters, Ok(number)) if !letters.is_empty() && letters.len() <= 2 => {
                 let letters = letters.to_ascii_uppercase();
-                let from =
-                    last.filter(|(before, _)| is_range && *before == letters).map_or(number, |(_, n)| n);
+                let from = last
+                    .filter(|(before, _)| is_range && *before == letters)
+                    .map_or(number, |(_, n)| n);
                 rows.extend((from..=number).map(|n| format!("{letters}{n}")));
                 (last, is_range) = (Some((letters, number)), false);
             }
@@ -138,17 +148,20 @@ fn rows(name: &str) -> BTreeSet<String> {
 
 fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
     let mut page = String::from(
-        "# Conformance\n\nWhich scenarios of the [rules](../reference/behaviour/) are seen by which tests. Written by `cargo xtask \
-         conformance` from the results of\n`cargo xtask test ci`, which fails if this page says something else. A name \
-         that begins with `test_` is a test with the real Azure\nclients against real processes; the others drive the \
-         state machine and the dispatcher.\n",
+        "# Conformance\n\nWhich scenarios of the [rules](../reference/behaviour/) are seen by \
+         which tests. Written by `cargo xtask conformance` from the results of\n`cargo xtask test \
+         ci`, which fails if this page says something else. A name that begins with `test_` is a \
+         test with the real Azure\nclients against real processes; the others drive the state \
+         machine and the dispatcher.\n",
     );
     for (file, tables) in TABLES {
         let all: Vec<String> = tables
             .iter()
             .flat_map(|(letters, count)| (1..=*count).map(move |n| format!("{letters}{n}")))
             .collect();
-        let good = |row: &&String| seen.get(*row).is_some_and(|tests| tests.values().all(|passed| *passed));
+        let good = |row: &&String| {
+            seen.get(*row).is_some_and(|tests| tests.values().all(|passed| *passed))
+        };
         let count = all.iter().filter(good).count();
         let _ = write!(
             page,
@@ -198,13 +211,17 @@ mod tests {
         let junit = r#"<testsuite><testcase name="state::tests::a" time="1"/><testcase classname="b" name="c[1-2]">
             <failure message="x"/></testcase><testcase name="d" time="0"></testcase></testsuite>"#;
         let found = test_cases(junit);
-        assert_eq!(found, [("a".to_owned(), true), ("c".to_owned(), false), ("d".to_owned(), true)]);
+        assert_eq!(
+            found,
+            [("a".to_owned(), true), ("c".to_owned(), false), ("d".to_owned(), true)]
+        );
     }
 
     #[test]
     fn a_row_is_good_if_all_of_its_tests_passed() {
-        let tests =
-            |all: &[(&str, bool)]| all.iter().map(|(name, passed)| ((*name).to_owned(), *passed)).collect();
+        let tests = |all: &[(&str, bool)]| {
+            all.iter().map(|(name, passed)| ((*name).to_owned(), *passed)).collect()
+        };
         let seen = [
             ("J1".to_owned(), tests(&[("a", true), ("b", true)])),
             ("J2".to_owned(), tests(&[("c", false)])),

@@ -1,11 +1,13 @@
-//! Hides the caller's environment variables from tests. With `LOTE_DATA_DIR` set, for example, a test would reach the caller's cluster.
+//! Hides the caller's environment variables from tests. With `LOTE_DATA_DIR` set, for example, a
+//! test would reach the caller's cluster.
 
 use std::process::Command;
 
 /// The rules for which variables tests inherit. The Python tests read the same file.
 const VARIABLES: &str = include_str!("../../tests/harness/variables.txt");
 
-/// Removes from the command's environment the variables that tests must not inherit. Variables that the caller sets later are kept.
+/// Removes from the command's environment the variables that tests must not inherit. Variables that
+/// the caller sets later are kept.
 pub fn isolated(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         if is_dropped(&name.to_string_lossy()) {
@@ -16,7 +18,8 @@ pub fn isolated(mut command: Command) -> Command {
 }
 
 fn is_dropped(name: &str) -> bool {
-    listed("drop ").any(|prefix| name.starts_with(prefix)) && listed("keep ").all(|kept| kept != name)
+    listed("drop ").any(|prefix| name.starts_with(prefix))
+        && listed("keep ").all(|kept| kept != name)
 }
 
 fn listed(verb: &str) -> impl Iterator<Item = &'static str> {
@@ -29,7 +32,9 @@ mod tests {
 
     #[test]
     fn tests_get_their_own_settings_and_none_of_the_product() {
-        for name in ["LOTE_DATA_DIR", "LOTE_LOG", "LOTE_SLOWER", "AZURE_BATCH_ENDPOINT", "SLURM_JOB_ID"] {
+        for name in
+            ["LOTE_DATA_DIR", "LOTE_LOG", "LOTE_SLOWER", "AZURE_BATCH_ENDPOINT", "SLURM_JOB_ID"]
+        {
             assert!(is_dropped(name), "{name}");
         }
         for name in ["LOTE_SLOW", "LOTE_BIN", "PATH", "HOME"] {

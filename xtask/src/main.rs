@@ -1,7 +1,8 @@
 //! `cargo xtask`: the repository's development tasks other than building.
 //!
-//! Each step prints its command before running it, and every call ends with a summary of times. `verify` only checks; `fix` changes files.
-//! The only state is in `target/`: virtual environments and temporary data.
+//! Each step prints its command before running it, and every call ends with a summary of times.
+//! `verify` only checks; `fix` changes files. The only state is in `target/`: virtual environments
+//! and temporary data.
 
 mod bench;
 mod clients;
@@ -50,7 +51,8 @@ enum Task {
     Bench {
         #[arg(value_enum)]
         name: bench::Bench,
-        /// The build to measure: `release` is what `cargo install` makes, and `dist` is in the packages.
+        /// The build to measure: `release` is what `cargo install` makes, and `dist` is in the
+        /// packages.
         #[arg(long, default_value = "release", value_parser = ["release", "dist"])]
         profile: String,
         /// Of the build that `dist` makes; with `snapshot` and `large-jobs` it changes nothing.
@@ -60,15 +62,18 @@ enum Task {
         #[arg(last = true)]
         more: Vec<String>,
     },
-    /// Builds `lote` for machines where each second of a processor counts; takes twice as long as `--profile dist`.
+    /// Builds `lote` for machines where each second of a processor counts; takes twice as long as
+    /// `--profile dist`.
     Dist,
     /// Makes what is installed without a compiler, in target/packages.
     Package {
-        /// Folder with `lote` and `lote-sim` that are built already [default: a build with `--profile dist` for glibc 2.28 and newer]
+        /// Folder with `lote` and `lote-sim` that are built already [default: a build with
+        /// `--profile dist` for glibc 2.28 and newer]
         #[arg(long)]
         programs: Option<PathBuf>,
     },
-    /// Writes the pages of the manual that are made from the code: docs/reference/commands.md, errors.md and sizes.md.
+    /// Writes the pages of the manual that are made from the code: docs/reference/commands.md,
+    /// errors.md and sizes.md.
     Docs,
     /// Makes a website of the manual in target/site/book; needs mdbook.
     Site,
@@ -108,7 +113,9 @@ fn verify(steps: &mut Steps) {
     });
     steps.run("Python", python);
     if workspace::has_cargo_command("deny") {
-        steps.run("licences and advisories", || workspace::run(workspace::cargo().args(["deny", "check"])));
+        steps.run("licences and advisories", || {
+            workspace::run(workspace::cargo().args(["deny", "check"]))
+        });
     } else {
         steps.note("licences and advisories were not checked: cargo-deny is not installed");
     }
@@ -120,13 +127,15 @@ fn python() -> Result<()> {
     for check in [&["check", "--quiet"][..], &["format", "--check", "--quiet"]] {
         workspace::run(Command::new(&ruff).current_dir(workspace::root()).args(check))?;
     }
-    // Type-check the shipped module. Disable mypy's cache, which would be written into the source tree.
+    // Type-check the shipped module. Disable mypy's cache, which would be written into the source
+    // tree.
     let mypy = ["--strict", "--cache-dir=/dev/null", "lote", "hatch_build.py"];
     let folder = workspace::root().join("deploy/python");
     workspace::run(Command::new(ruff.with_file_name("mypy")).current_dir(folder).args(mypy))
 }
 
-/// Regenerates the reference pages: with `UPDATE_EXPECT`, the tests that compare them with the code rewrite them.
+/// Regenerates the reference pages: with `UPDATE_EXPECT`, the tests that compare them with the code
+/// rewrite them.
 fn write_manual() -> Result<()> {
     let tests = ["test", "--quiet", "--workspace", "the_manual_has_all"];
     workspace::run(workspace::cargo().args(tests).env("UPDATE_EXPECT", "1"))

@@ -40,7 +40,8 @@ const UNITS: [&str; 6] = [
     "var-lib-lote-worker.mount",
 ];
 
-/// The manual's files outside `docs`. They keep their relative paths, so that links between pages work.
+/// The manual's files outside `docs`. They keep their relative paths, so that links between pages
+/// work.
 const MANUAL: [&str; 7] = [
     "README.md",
     "ARCHITECTURE.md",
@@ -51,7 +52,8 @@ const MANUAL: [&str; 7] = [
     "deploy/grafana.json",
 ];
 
-/// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that also run on old systems.
+/// Builds all packages. Uses the binaries in `programs` if given; otherwise builds binaries that
+/// also run on old systems.
 pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
     let folder = target().join("packages");
     let tree = folder.join(format!("lote-{VERSION}"));
@@ -62,7 +64,10 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
             let build = || {
                 built = build_for_old_machines()?;
                 let asked = glibc(&built)?;
-                ensure!(asked <= OLDEST_GLIBC, "the programs ask for glibc 2.{asked}, not 2.{OLDEST_GLIBC}");
+                ensure!(
+                    asked <= OLDEST_GLIBC,
+                    "the programs ask for glibc 2.{asked}, not 2.{OLDEST_GLIBC}"
+                );
                 Ok(())
             };
             if !steps.run("build of what is packaged", build) {
@@ -82,7 +87,8 @@ pub fn run(steps: &mut Steps, programs: Option<&Path>) -> bool {
         && steps.run("context of the container image", || container(&folder, &tree))
 }
 
-/// Builds the programs, and returns their folder. zig links them against an old glibc, so they run with that version and all newer ones.
+/// Builds the programs, and returns their folder. zig links them against an old glibc, so they run
+/// with that version and all newer ones.
 fn build_for_old_machines() -> Result<PathBuf> {
     let python = clients::environment("release")?;
     let tools = python.parent().context("the Python is in no folder")?.to_owned();
@@ -105,16 +111,32 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
     }
     let lote = tree.join("bin/lote");
     for (shell, place) in COMPLETIONS {
-        write(&tree.join(place), said(Command::new(&lote).args(["completion", shell]))?.as_bytes())?;
+        write(
+            &tree.join(place),
+            said(Command::new(&lote).args(["completion", shell]))?.as_bytes(),
+        )?;
     }
-    // Run the demo as a smoke test: no other test uses this optimisation level, which has caused a miscompilation before.
+    // Run the demo as a smoke test: no other test uses this optimisation level, which has caused a
+    // miscompilation before.
     workspace::run(Command::new(&lote).arg("demo"))?;
     workspace::run(Command::new(&lote).arg("manual").arg(tree.join("share/man/man1")))?;
     for unit in UNITS {
-        copy(&root().join("deploy").join(unit), &tree.join("lib/systemd/system").join(unit), 0o644)?;
+        copy(
+            &root().join("deploy").join(unit),
+            &tree.join("lib/systemd/system").join(unit),
+            0o644,
+        )?;
     }
-    copy(&root().join("deploy/logind-lote.conf"), &tree.join("lib/systemd/logind.conf.d/lote.conf"), 0o644)?;
-    copy(&root().join("deploy/apparmor-lote"), &tree.join("share/apparmor/extra-profiles/lote"), 0o644)?;
+    copy(
+        &root().join("deploy/logind-lote.conf"),
+        &tree.join("lib/systemd/logind.conf.d/lote.conf"),
+        0o644,
+    )?;
+    copy(
+        &root().join("deploy/apparmor-lote"),
+        &tree.join("share/apparmor/extra-profiles/lote"),
+        0o644,
+    )?;
     copy(&root().join("LICENSE"), &tree.join("share/doc/lote/copyright"), 0o644)?;
     let manual = tree.join("share/doc/lote");
     for page in MANUAL {
@@ -126,8 +148,19 @@ fn lay_out(built: &Path, tree: &Path) -> Result<()> {
 fn archive(folder: &Path, tree: &Path) -> Result<()> {
     let file = folder.join(format!("lote-{VERSION}-{}-linux.tar.gz", std::env::consts::ARCH));
     let mut tar = Command::new("tar");
-    tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--mode", READABLE, "--file"]);
-    workspace::run(tar.arg(file).arg("--directory").arg(folder).arg(tree.file_name().context("no name")?))
+    tar.args([
+        "--create",
+        "--gzip",
+        "--sort=name",
+        "--owner=0",
+        "--group=0",
+        "--mode",
+        READABLE,
+        "--file",
+    ]);
+    workspace::run(
+        tar.arg(file).arg("--directory").arg(folder).arg(tree.file_name().context("no name")?),
+    )
 }
 
 fn debian(folder: &Path, tree: &Path) -> Result<()> {
@@ -138,19 +171,26 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
         let path = staged.join("usr/lib/systemd/system").join(unit);
         write(&path, read(&path)?.replace("/usr/local/bin/", "/usr/bin/").as_bytes())?;
     }
-    workspace::run(Command::new("gzip").args(["-n", "--recursive"]).arg(staged.join("usr/share/man")))?;
+    workspace::run(
+        Command::new("gzip").args(["-n", "--recursive"]).arg(staged.join("usr/share/man")),
+    )?;
     let architecture = said(Command::new("dpkg").arg("--print-architecture"))?;
     let control = format!(
-        "Package: lote\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: Lote\nSection: admin\nPriority: optional\n\
-         Depends: libc6 (>= 2.{}), libgcc-s1 | libgcc1, passwd\n\
-         Description: batch computing on your own machines, with the Azure Batch interface\n \
-         Pools, jobs and tasks, and Blob storage for their files, on one machine or on many.\n",
+        "Package: lote\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: Lote\nSection: \
+         admin\nPriority: optional\nDepends: libc6 (>= 2.{}), libgcc-s1 | libgcc1, \
+         passwd\nDescription: batch computing on your own machines, with the Azure Batch \
+         interface\n Pools, jobs and tasks, and Blob storage for their files, on one machine or \
+         on many.\n",
         architecture.trim(),
         glibc(&tree.join("bin"))?
     );
     write(&staged.join("DEBIAN/control"), control.as_bytes())?;
     for script in ["postinst", "prerm", "postrm"] {
-        copy(&root().join("deploy/debian").join(script), &staged.join("DEBIAN").join(script), 0o755)?;
+        copy(
+            &root().join("deploy/debian").join(script),
+            &staged.join("DEBIAN").join(script),
+            0o755,
+        )?;
     }
     copy(&root().join("deploy/debian/needrestart.conf"), &staged.join(&NEEDRESTART[1..]), 0o644)?;
     // Mark the file as a conffile, so that upgrades keep the administrator's changes.
@@ -163,7 +203,9 @@ fn debian(folder: &Path, tree: &Path) -> Result<()> {
 
 fn wheel(folder: &Path, tree: &Path) -> Result<()> {
     let staged = folder.join("python");
-    workspace::run(Command::new("cp").arg("--recursive").arg(root().join("deploy/python")).arg(&staged))?;
+    workspace::run(
+        Command::new("cp").arg("--recursive").arg(root().join("deploy/python")).arg(&staged),
+    )?;
     for name in PROGRAMS {
         copy(&tree.join("bin").join(name), &staged.join("programs").join(name), 0o755)?;
     }
@@ -176,11 +218,13 @@ fn wheel(folder: &Path, tree: &Path) -> Result<()> {
     remove(&staged)
 }
 
-/// Writes the container build context. Reuses the last stage of `deploy/Containerfile`, so that the image is defined only once.
+/// Writes the container build context. Reuses the last stage of `deploy/Containerfile`, so that the
+/// image is defined only once.
 fn container(folder: &Path, tree: &Path) -> Result<()> {
     let context = folder.join("container");
     let file = read(&root().join("deploy/Containerfile"))?;
-    let (_, image) = file.rsplit_once("\nFROM ").context("deploy/Containerfile: there is no second FROM")?;
+    let (_, image) =
+        file.rsplit_once("\nFROM ").context("deploy/Containerfile: there is no second FROM")?;
     let built = "--from=build /lote/target/dist/lote /lote/target/dist/lote-sim";
     ensure!(image.contains(built), "deploy/Containerfile copies other programs than `{built}`");
     write(
@@ -197,8 +241,10 @@ fn container(folder: &Path, tree: &Path) -> Result<()> {
 fn glibc(programs: &Path) -> Result<u32> {
     let newest = |name: &str| {
         let path = programs.join(name);
-        let program = fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
-        newest_glibc(&program).with_context(|| format!("{name} asks for no version of the C library"))
+        let program =
+            fs::read(&path).with_context(|| format!("could not read {}", path.display()))?;
+        newest_glibc(&program)
+            .with_context(|| format!("{name} asks for no version of the C library"))
     };
     Ok(newest(PROGRAMS[0])?.max(newest(PROGRAMS[1])?))
 }
@@ -240,7 +286,11 @@ fn copy(from: &Path, to: &Path, mode: u32) -> Result<PathBuf> {
 /// Runs a command and returns its output.
 fn said(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("could not start {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "{command:?}: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn tests_are_found_by_their_prerequisite() {
-        let marked = |reason: &str, head: &str| format!("#[{} = \"{reason}\"]\n{head}() {{}}\n", "ignore");
+        let marked =
+            |reason: &str, head: &str| format!("#[{} = \"{reason}\"]\n{head}() {{}}\n", "ignore");
         let text = [
             marked("needs root", "fn mounts"),
             "fn plain() {}\n".to_owned(),

@@ -1,7 +1,8 @@
 //! Runs end-to-end tests, and retries each failed test once, on its own.
 //!
-//! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names each retried test, so that the race gets
-//! fixed. `tests/harness/failures.py` decides which failures are final.
+//! Among 1 600 tests with real processes, one may lose a race on a busy machine. The summary names
+//! each retried test, so that the race gets fixed. `tests/harness/failures.py` decides which
+//! failures are final.
 
 use crate::isolation;
 use crate::steps::Steps;
@@ -51,7 +52,14 @@ struct Report {
 
 impl Pytest {
     pub fn new(python: PathBuf, folder: PathBuf) -> Pytest {
-        Pytest { python, folder, plugins: Vec::new(), variables: Vec::new(), dealing: None, more: Vec::new() }
+        Pytest {
+            python,
+            folder,
+            plugins: Vec::new(),
+            variables: Vec::new(),
+            dealing: None,
+            more: Vec::new(),
+        }
     }
 
     pub fn variable(mut self, name: &'static str, value: impl Into<OsString>) -> Pytest {
@@ -68,12 +76,14 @@ impl Pytest {
         Pytest { more: more.to_vec(), ..self }
     }
 
-    /// Runs two tests on each core, as they mostly wait for processes. `dealing` is a value of xdist's `--dist`.
+    /// Runs two tests on each core, as they mostly wait for processes. `dealing` is a value of
+    /// xdist's `--dist`.
     pub fn side_by_side(self, dealing: &'static str) -> Pytest {
         Pytest { dealing: Some(dealing), ..self }
     }
 
-    /// Runs the tests that `selection` chooses, as one step. Returns the tests that passed only on a retry.
+    /// Runs the tests that `selection` chooses, as one step. Returns the tests that passed only on
+    /// a retry.
     pub fn run(&self, steps: &mut Steps, name: &str, selection: &[String]) -> Vec<String> {
         let mut notes = Vec::new();
         let mut passed = Vec::new();
@@ -103,16 +113,24 @@ impl Pytest {
     fn first_try(&self, selection: &[String], notes: &mut Vec<String>) -> Result<Report> {
         let mut arguments = [selection, &self.more].concat();
         if let Some(dealing) = self.dealing {
-            arguments
-                .extend([format!("--dist={dealing}"), format!("--numprocesses={}", 2 * workspace::cores())]);
+            arguments.extend([
+                format!("--dist={dealing}"),
+                format!("--numprocesses={}", 2 * workspace::cores()),
+            ]);
         }
         let (code, report) = self.start(&arguments)?;
-        notes.extend(fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned));
-        notes.extend(report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")));
+        notes.extend(
+            fs::read_to_string(scratch("notes.txt")).unwrap_or_default().lines().map(str::to_owned),
+        );
+        notes.extend(
+            report.skipped.iter().map(|(reason, count)| format!("{count} skipped: {reason}")),
+        );
         match code {
             0 => {}
             FAILED if !report.failed.is_empty() => {}
-            NO_TESTS if !self.more.is_empty() => notes.push("the selection matches no test".to_owned()),
+            NO_TESTS if !self.more.is_empty() => {
+                notes.push("the selection matches no test".to_owned())
+            }
             code => bail!("pytest ended with {code}"),
         }
         Ok(report)
@@ -150,7 +168,8 @@ impl Pytest {
 impl Report {
     /// Reads the report. The file is empty if pytest ended before it collected tests.
     fn read(file: &Path) -> Result<Report> {
-        let text = fs::read_to_string(file).with_context(|| format!("could not read {}", file.display()))?;
+        let text = fs::read_to_string(file)
+            .with_context(|| format!("could not read {}", file.display()))?;
         if text.is_empty() { Ok(Report::default()) } else { Ok(serde_json::from_str(&text)?) }
     }
 
@@ -162,8 +181,14 @@ impl Report {
         let tests: Vec<&str> = self.failed.keys().map(String::as_str).collect();
         let count = tests.len();
         let names = tests.join(", ");
-        ensure!(self.is_complete || count == 0, "pytest stopped early, after these tests failed: {names}");
-        ensure!(count <= SECOND_TRIES_MAX, "{count} tests failed, too many for a second try: {names}");
+        ensure!(
+            self.is_complete || count == 0,
+            "pytest stopped early, after these tests failed: {names}"
+        );
+        ensure!(
+            count <= SECOND_TRIES_MAX,
+            "{count} tests failed, too many for a second try: {names}"
+        );
         Ok(tests)
     }
 }
@@ -173,7 +198,8 @@ fn scratch(name: &str) -> PathBuf {
     target().join("clients").join(name)
 }
 
-/// Records a retry of this test in the target folder, and returns the test's total number of retries.
+/// Records a retry of this test in the target folder, and returns the test's total number of
+/// retries.
 fn count_second_try(test: &str) -> Result<usize> {
     let file = scratch("second-tries.txt");
     let list = fs::OpenOptions::new().create(true).append(true).open(&file);
@@ -187,7 +213,10 @@ fn second_try_note(test: &str, has_passed: bool, count: usize) -> String {
         (false, _) => format!("SECOND TRY failed too: {test}"),
         (true, 1) => format!("SECOND TRY passed: {test}"),
         (true, _) => {
-            format!("SECOND TRY passed: {test}. It has needed {count} in this target folder: mend its race")
+            format!(
+                "SECOND TRY passed: {test}. It has needed {count} in this target folder: mend its \
+                 race"
+            )
         }
     }
 }
@@ -197,7 +226,8 @@ mod tests {
     use super::*;
 
     fn check(is_complete: bool, failed: &[(&str, Option<&str>)]) -> String {
-        let failed = failed.iter().map(|(test, why)| ((*test).to_owned(), why.map(str::to_owned))).collect();
+        let failed =
+            failed.iter().map(|(test, why)| ((*test).to_owned(), why.map(str::to_owned))).collect();
         let report = Report { is_complete, failed, ..Report::default() };
         report.second_tries().map_or_else(|error| error.to_string(), |tests| tests.join(" "))
     }
@@ -210,7 +240,10 @@ mod tests {
             check(true, &[("a", None), ("b", Some("it broke a promise"))]),
             "b failed and gets no second try: it broke a promise"
         );
-        assert_eq!(check(false, &[("a", None)]), "pytest stopped early, after these tests failed: a");
+        assert_eq!(
+            check(false, &[("a", None)]),
+            "pytest stopped early, after these tests failed: a"
+        );
         assert_eq!(
             check(true, &["a", "b", "c", "d", "e", "f"].map(|test| (test, None))),
             "6 tests failed, too many for a second try: a, b, c, d, e, f"

@@ -1,7 +1,9 @@
-//! Tests backward compatibility: programs written for a release must work with every later build, and its data folders must open.
+//! Tests backward compatibility: programs written for a release must work with every later build,
+//! and its data folders must open.
 //!
-//! A release's client tests run unchanged wherever they differ from the current tests. `test_released_data.py` opens a small data folder
-//! of each release. If `LOTE_COMPAT` or else `../shared/compat` has larger folders and backups, the `check.py` there opens them.
+//! A release's client tests run unchanged wherever they differ from the current tests.
+//! `test_released_data.py` opens a small data folder of each release. If `LOTE_COMPAT` or else
+//! `../shared/compat` has larger folders and backups, the `check.py` there opens them.
 
 use crate::clients::{self, Others};
 use crate::isolation;
@@ -26,9 +28,11 @@ const PORTS_WAIT_S: u32 = 120;
 /// A released build.
 struct Release {
     commit: &'static str,
-    /// Whether a root worker of this release ran tasks as root. The release's tests rely on that (`tests/released/before_task_users.py`).
+    /// Whether a root worker of this release ran tasks as root. The release's tests rely on that
+    /// (`tests/released/before_task_users.py`).
     is_before_task_users: bool,
-    /// The release's skipped tests, each with the reason. Most of them assert behaviour that was wrong.
+    /// The release's skipped tests, each with the reason. Most of them assert behaviour that was
+    /// wrong.
     corrected: &'static [(&'static str, &'static str)],
 }
 
@@ -45,16 +49,20 @@ const SCHEDULE_OPTIONS: &str = "a schedule takes --cores, --memory and --stdout"
 const SCHEDULE_REFUSALS: (&str, &str) =
     ("test_schedule_command.py::test_what_is_refused_is_named", SCHEDULE_OPTIONS);
 
-const NEAR_MISSES: (&str, &str) =
-    ("test_submit.py::test_near_misses_are_understood_or_named", "a command needs no `--` before it");
+const NEAR_MISSES: (&str, &str) = (
+    "test_submit.py::test_near_misses_are_understood_or_named",
+    "a command needs no `--` before it",
+);
 
 const MACHINES_TAB: (&str, &str) = (
     "test_console_looks.py::test_a_phone_has_all_pages_behind_one_button",
     "pools and nodes are under the tab Machines",
 );
 
-const COUNT_OF_SERVICES: (&str, &str) =
-    ("test_packages.py::test_the_debian_package", "the package has a fourth service, `lote-backup`");
+const COUNT_OF_SERVICES: (&str, &str) = (
+    "test_packages.py::test_the_debian_package",
+    "the package has a fourth service, `lote-backup`",
+);
 
 /// Further tests that are skipped for both releases 07d097f and 430dd06.
 const CORRECTED_IN_BOTH: [(&str, &str); 7] = [
@@ -81,7 +89,8 @@ const RELEASES: [Release; 5] = [
         corrected: &[
             (
                 "test_blob_more.py::test_a_source_on_another_server",
-                "a copy whose source wants a signature is answered by 401, as in the cloud, not by 404",
+                "a copy whose source wants a signature is answered by 401, as in the cloud, not \
+                 by 404",
             ),
             ("test_errors.py::TestNotBuiltYet", "some of what was refused is built"),
         ],
@@ -90,8 +99,16 @@ const RELEASES: [Release; 5] = [
         commit: "430dd06",
         is_before_task_users: true,
         corrected: &[
-            ("test_cluster_health.py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards", TEXT),
-            ("test_cluster_health.py::test_the_cluster_of_one_machine_takes_others_with_all_it_has", TEXT),
+            (
+                "test_cluster_health.\
+                 py::test_a_drained_worker_ends_what_it_runs_and_goes_on_afterwards",
+                TEXT,
+            ),
+            (
+                "test_cluster_health.\
+                 py::test_the_cluster_of_one_machine_takes_others_with_all_it_has",
+                TEXT,
+            ),
             ("test_resources.py::test_who_is_over_its_memory_ends_alone_and_says_so", TEXT),
             NEAR_MISSES,
             ("test_console", "pages for people may change"),
@@ -105,7 +122,8 @@ const RELEASES: [Release; 5] = [
             ),
             (
                 "test_people.py::test_who_submits_is_who_runs",
-                "a task that runs as a person has no group of the system that the machine does not give that person",
+                "a task that runs as a person has no group of the system that the machine does \
+                 not give that person",
             ),
         ],
     },
@@ -119,7 +137,8 @@ const RELEASES: [Release; 5] = [
             ),
             (
                 "test_console_looks.py::test_every_page_fits_and_can_be_seen",
-                "it measures the pale fill of the blocks on the new timeline, whose outlines carry the contrast",
+                "it measures the pale fill of the blocks on the new timeline, whose outlines \
+                 carry the contrast",
             ),
             ("test_console_actions.py::test_pools", "the console says `1 node`, not `1 nodes`"),
             SECOND_RETRY,
@@ -151,19 +170,24 @@ const RELEASES: [Release; 5] = [
             ),
             NEAR_MISSES,
             (
-                "test_console_timeline.py::test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
+                "test_console_timeline.\
+                 py::test_a_waiting_job_starts_when_the_task_before_it_has_to_end",
                 "a reason shows names as code, without backticks",
             ),
             (
                 "test_job_command.py::test_several_jobs_at_a_time",
                 "in a terminal, the queue begins with the job's number",
             ),
-            ("test_retry.py::test_in_the_console", "a job of one task has one Retry button, and no table"),
+            (
+                "test_retry.py::test_in_the_console",
+                "a job of one task has one Retry button, and no table",
+            ),
             MACHINES_TAB,
             COUNT_OF_SERVICES,
             SCHEDULE_REFUSALS,
             (
-                "test_combinations.py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
+                "test_combinations.\
+                 py::test_each_part_works_or_is_refused_with_its_reason[schedule-",
                 SCHEDULE_OPTIONS,
             ),
         ],
@@ -173,13 +197,14 @@ const RELEASES: [Release; 5] = [
 
 /// Opens the folders that each release has written.
 pub fn folders(steps: &mut Steps) {
-    let written =
-        std::env::var_os("LOTE_COMPAT").map_or_else(|| root().join("../shared/compat"), PathBuf::from);
+    let written = std::env::var_os("LOTE_COMPAT")
+        .map_or_else(|| root().join("../shared/compat"), PathBuf::from);
     for Release { commit, .. } in RELEASES {
         if !written.join(commit).exists() {
             let place = written.display();
             steps.note(format!(
-                "the larger folders of {commit} were NOT OPENED: they are not in {place} (LOTE_COMPAT)"
+                "the larger folders of {commit} were NOT OPENED: they are not in {place} \
+                 (LOTE_COMPAT)"
             ));
             continue;
         }
@@ -193,7 +218,8 @@ pub fn folders(steps: &mut Steps) {
     }
 }
 
-/// Waits until `CHECK_PORTS` are free: a leftover connection of an earlier test may briefly hold a port.
+/// Waits until `CHECK_PORTS` are free: a leftover connection of an earlier test may briefly hold a
+/// port.
 fn wait_for_ports() -> Result<()> {
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
     for _ in 0..PORTS_WAIT_S {
@@ -205,10 +231,12 @@ fn wait_for_ports() -> Result<()> {
     bail!("one of the ports {CHECK_PORTS:?} of loopback, which `check.py` needs, is taken")
 }
 
-/// This file is skipped, because it needs newer sign-in packages than this environment has. The daily tests run it with those packages.
+/// This file is skipped, because it needs newer sign-in packages than this environment has. The
+/// daily tests run it with those packages.
 const NEWER: &str = "test_sign_in.py";
 
-/// Runs the releases' client tests. Skips a file that equals its current version or a later release's version. `more` goes to pytest.
+/// Runs the releases' client tests. Skips a file that equals its current version or a later
+/// release's version. `more` goes to pytest.
 pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
     let Some(python) = clients::python(steps, clients::OLDEST) else { return };
     let mut forms = BTreeSet::new();
@@ -223,11 +251,14 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
         let unpacked = steps.make(&format!("files of {commit}"), || {
             Ok((unpack(commit)?, changed_files(commit, &mut forms)?))
         });
-        let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else { continue };
+        let Some((folder, mut selection)) = unpacked.filter(|(_, files)| !files.is_empty()) else {
+            continue;
+        };
         let modules = [root().join("tests"), root().join("tests/released")];
         let mut pytest = Pytest::new(python.clone(), folder.join(TESTS))
             .variable("PYTHONPATH", std::env::join_paths(modules).unwrap_or_default())
-            // Use a smaller file, because the current tests already transfer 5 GiB with the same clients.
+            // Use a smaller file, because the current tests already transfer 5 GiB with the same
+            // clients.
             .variable("LOTE_LARGE_FILE_MIB", "300")
             .plugin("harness.isolation")
             .plugin("harness.failures")
@@ -251,20 +282,28 @@ pub fn client_tests(steps: &mut Steps, others: &Others, more: &[String]) {
 fn unpack(commit: &str) -> Result<PathBuf> {
     let folder = target().join("clients/released");
     if folder.exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("could not remove {}", folder.display()))?;
+        fs::remove_dir_all(&folder)
+            .with_context(|| format!("could not remove {}", folder.display()))?;
     }
     fs::create_dir_all(&folder)?;
     let archive = folder.join("tree.tar");
     git(&["archive", &format!("--output={}", archive.display()), commit])?;
     workspace::run(
-        Command::new("tar").arg("--extract").arg("--file").arg(&archive).arg("--directory").arg(&folder),
+        Command::new("tar")
+            .arg("--extract")
+            .arg("--file")
+            .arg(&archive)
+            .arg("--directory")
+            .arg(&folder),
     )?;
     Ok(folder)
 }
 
-/// Returns the release's test files that differ from the current files and from all versions in `forms`, and adds them to `forms`.
+/// Returns the release's test files that differ from the current files and from all versions in
+/// `forms`, and adds them to `forms`.
 fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<String>> {
-    let changed = git(&["diff", "--name-only", "--no-renames", "--diff-filter=MD", commit, "--", TESTS])?;
+    let changed =
+        git(&["diff", "--name-only", "--no-renames", "--diff-filter=MD", commit, "--", TESTS])?;
     let names = changed.lines().filter_map(|path| path.strip_prefix(TESTS)?.strip_prefix('/'));
     let mut files = Vec::new();
     for name in names.filter(|name| name.starts_with("test_") && *name != NEWER) {
@@ -278,8 +317,11 @@ fn changed_files(commit: &str, forms: &mut BTreeSet<String>) -> Result<Vec<Strin
 
 /// Runs git and returns its output.
 fn git(arguments: &[&str]) -> Result<String> {
-    let output =
-        Command::new("git").current_dir(root()).args(arguments).output().context("could not start git")?;
+    let output = Command::new("git")
+        .current_dir(root())
+        .args(arguments)
+        .output()
+        .context("could not start git")?;
     ensure!(
         output.status.success(),
         "git {}: {}",

@@ -68,7 +68,8 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
     "test_functions.py::test_everyday_calls",
     "test_results.py::test_a_training_goes_on_elsewhere_and_a_late_machine_replaces_nothing",
     "test_results.py::test_results_that_wait_are_shown_and_outlive_their_job",
-    "test_results.py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
+    "test_results.\
+     py::test_slurms_commands_name_a_conflict_and_a_failure_shows_no_file_of_the_worker",
     "test_odd_machines.py::test_a_head_node_with_two_networks",
     "test_odd_machines.py::test_a_task_opens_its_amd_card_and_built_in_graphics_is_no_gpu",
     "test_odd_machines.py::test_gpus_follow_a_driver_that_comes_late_and_breaks",
@@ -84,7 +85,8 @@ pub const CI_CLUSTER_TESTS: &[&str] = &[
 ];
 
 /// The client tests that CI runs a second time, with the newest azure-batch.
-pub const NEWEST_SDK_TESTS: &[&str] = &["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
+pub const NEWEST_SDK_TESTS: &[&str] =
+    &["test_jobs.py", "test_pools.py", "test_sign_in.py", "test_tasks.py"];
 
 /// Parts of the names of the unit tests and simulations that only the long run has.
 pub const LONG_UNIT_TESTS: &[&str] = &[
@@ -126,7 +128,8 @@ pub const LONG_CLIENT_TESTS: &[&str] = &[
     "test_host_care.py::test_the_status_command",
     "test_join.py::test_a_removed_host_never_runs_what_runs_elsewhere",
     "test_leftovers.py::test_small_directories_are_packed_once_their_job_has_ended",
-    "test_lost_coordinator.py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
+    "test_lost_coordinator.\
+     py::test_commands_continue_while_each_coordinator_in_turn_is_lost[stopped]",
     "test_operating.py::test_a_command_waits_for_the_local_worker",
     "test_scheduling.py::test_a_preemptible_task_is_warned_and_runs_again",
     "test_storage.py::test_content_without_a_file_goes_and_what_is_met_again_stays",

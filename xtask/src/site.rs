@@ -1,4 +1,5 @@
-//! The manual as a website, by `mdbook`: `cargo xtask site`. Building and testing Lote never needs it.
+//! The manual as a website, by `mdbook`: `cargo xtask site`. Building and testing Lote never needs
+//! it.
 
 use crate::workspace::{self, root, target};
 use anyhow::{Context, Result};
@@ -32,18 +33,21 @@ pub fn write() -> Result<()> {
     Ok(())
 }
 
-/// Builds the table of contents for `mdbook` from `docs/README.md`: its headings, and the links in the first column of its tables.
+/// Builds the table of contents for `mdbook` from `docs/README.md`: its headings, and the links in
+/// the first column of its tables.
 fn summary(contents: &str, pages: &Path) -> Result<String> {
     let mut summary = "# Summary\n\n[The manual of Lote](docs/README.md)\n".to_owned();
     for line in contents.lines() {
         if let Some(heading) = line.strip_prefix("##") {
             write!(summary, "\n# {}\n\n", heading.trim_start_matches('#').trim())?;
         }
-        let cell = line.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
+        let cell =
+            line.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
         for link in cell.split('[').skip(1) {
             let Some((title, path)) = link.split_once("](") else { continue };
             let path = path.split(')').next().unwrap_or_default();
-            let path = path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned);
+            let path =
+                path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned);
             let mut capital = title.chars();
             let title: String =
                 capital.next().into_iter().flat_map(char::to_uppercase).chain(capital).collect();

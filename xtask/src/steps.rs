@@ -1,4 +1,5 @@
-//! Runs a sequence of named steps. Each step is announced, timed and recorded, and a failure does not stop later steps.
+//! Runs a sequence of named steps. Each step is announced, timed and recorded, and a failure does
+//! not stop later steps.
 
 use anyhow::Result;
 use std::process::ExitCode;
@@ -91,7 +92,10 @@ impl Steps {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "it measures its own steps; nothing is decided by it")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it measures its own steps; nothing is decided by it"
+)]
 fn clock() -> Instant {
     Instant::now()
 }
@@ -103,7 +107,8 @@ mod tests {
     fn outcome(steps: &[bool]) -> String {
         let mut run = Steps::default();
         for passes in steps {
-            let said = run.run("a step", || if *passes { Ok(()) } else { anyhow::bail!("it did not") });
+            let said =
+                run.run("a step", || if *passes { Ok(()) } else { anyhow::bail!("it did not") });
             assert_eq!(said, *passes);
         }
         format!("{:?}", run.finish())

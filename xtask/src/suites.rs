@@ -105,6 +105,8 @@ fn check_conformance(steps: &mut Steps) {
     if workspace::has_cargo_command("nextest") {
         steps.run("conformance", conformance::check);
     } else {
-        steps.note("docs/development/conformance.md was not compared: cargo-nextest is not installed");
+        steps.note(
+            "docs/development/conformance.md was not compared: cargo-nextest is not installed",
+        );
     }
 }

@@ -38,7 +38,11 @@ impl UnitTests {
 
     /// Parts of the names of the tests to leave out.
     fn left_out(self) -> Vec<&'static str> {
-        if self == UnitTests::Short { [CI_UNIT_TESTS, LONG_UNIT_TESTS].concat() } else { Vec::new() }
+        if self == UnitTests::Short {
+            [CI_UNIT_TESTS, LONG_UNIT_TESTS].concat()
+        } else {
+            Vec::new()
+        }
     }
 
     fn has_all_conformance_tests(self) -> bool {
@@ -52,8 +56,8 @@ pub fn run(steps: &mut Steps, tests: UnitTests, more: &[String]) {
     let has_nextest = has_cargo_command("nextest");
     let mut notes = Vec::new();
     if !has_nextest {
-        let note =
-            "cargo-nextest is not installed, so each test program had a time limit instead of each test";
+        let note = "cargo-nextest is not installed, so each test program had a time limit instead \
+                    of each test";
         notes.push(note.to_owned());
     }
 
@@ -62,7 +66,11 @@ pub fn run(steps: &mut Steps, tests: UnitTests, more: &[String]) {
         let mut left_out: Vec<&str> = tests.left_out();
         left_out.extend(unrunnable.iter().map(String::as_str));
 
-        if has_nextest { nextest(tests, &left_out, more) } else { cargo_test(tests, &left_out, more) }
+        if has_nextest {
+            nextest(tests, &left_out, more)
+        } else {
+            cargo_test(tests, &left_out, more)
+        }
     });
     notes.into_iter().for_each(|note| steps.note(note));
 }
@@ -89,7 +97,14 @@ fn nextest(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()> {
         .args(["nextest", "run", "--no-fail-fast", "--show-progress", "none", "--cargo-quiet"])
         .args(["--status-level", "slow", "--final-status-level", "slow", "--run-ignored", "all"])
         .args(TEST_PROGRAMS)
-        .args(["--profile", profile, "--filterset", &filter, "--test-threads", &threads.to_string()]);
+        .args([
+            "--profile",
+            profile,
+            "--filterset",
+            &filter,
+            "--test-threads",
+            &threads.to_string(),
+        ]);
     workspace::run(command.args(tests.only()).args(more))?;
 
     if tests.has_all_conformance_tests() && more.is_empty() {
@@ -102,7 +117,8 @@ fn cargo_test(tests: UnitTests, left_out: &[&str], more: &[String]) -> Result<()
     // Time out the whole test binary: cargo cannot stop a single test, but it names each test that
     // has run for a minute.
     let limit = if is_slow() { "4h" } else { "20m" };
-    let runner = format!("target.'cfg(unix)'.runner = ['timeout', '--foreground', '--verbose', '{limit}']");
+    let runner =
+        format!("target.'cfg(unix)'.runner = ['timeout', '--foreground', '--verbose', '{limit}']");
 
     let mut command = isolation::isolated(cargo());
     command.args(["test", "--no-fail-fast", "--quiet", "--config", &runner]);

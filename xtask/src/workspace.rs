@@ -17,14 +17,16 @@ pub fn target() -> PathBuf {
     }
 }
 
-/// A cargo command at the workspace root, without the variables that cargo set for xtask. Build scripts such as `ring`'s watch those
-/// variables, so passing them on would cause a rebuild after every manual call of cargo.
+/// A cargo command at the workspace root, without the variables that cargo set for xtask. Build
+/// scripts such as `ring`'s watch those variables, so passing them on would cause a rebuild after
+/// every manual call of cargo.
 pub fn cargo() -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
     command.current_dir(root());
     for (name, _) in std::env::vars_os() {
-        let is_ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        let is_ours =
+            |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
         if name.to_str().is_some_and(is_ours) {
             command.env_remove(name);
         }
@@ -43,11 +45,13 @@ pub fn has_cargo_command(name: &str) -> bool {
 pub const PROGRAMS: [&str; 8] =
     ["--package", "lote", "--package", "lote-simulations", "--bin", "lote", "--bin", "lote-sim"];
 
-/// Builds `lote` for the tests. Selecting the workspace and one small test program gives every dependency the same features as in the unit tests, so
-/// cargo reuses their build.
+/// Builds `lote` for the tests. Selecting the workspace and one small test program gives every
+/// dependency the same features as in the unit tests, so cargo reuses their build.
 pub fn build_lote() -> Result<()> {
     let same_features = ["--workspace", "--test", "name"];
-    run(cargo().args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"]).args(same_features))
+    run(cargo()
+        .args(["build", "--quiet", "--bin", "lote", "--bin", "lote-sim"])
+        .args(same_features))
 }
 
 /// The arguments of cargo that select all test programs. Without them it also builds the benches.

@@ -20,8 +20,8 @@ use tokio_util::io::ReaderStream;
 /// Large files are uploaded in blocks of this size; a blob has at most 50 000 blocks.
 const BLOCK: u64 = 16 * 1024 * 1024;
 
-/// The header that names a copy's source. Callers give a path relative to the account, because the full URL must name the coordinator that
-/// gets the request.
+/// The header that names a copy's source. Callers give a path relative to the account, because the
+/// full URL must name the coordinator that gets the request.
 const COPY_SOURCE: &str = "x-ms-copy-source";
 
 /// The properties of a blob that a container listing returns.
@@ -51,7 +51,10 @@ impl Content<'_> {
             Content::File { file, length, bar } => {
                 let open = tokio::fs::File::open(file).await;
                 let open = open.with_context(|| format!("reading {}", file.display()))?;
-                Ok((reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(open))), *length))
+                Ok((
+                    reqwest::Body::wrap_stream(ReaderStream::new(bar.wrap_async_read(open))),
+                    *length,
+                ))
             }
         }
     }
@@ -59,13 +62,17 @@ impl Content<'_> {
 
 impl Client {
     pub async fn create_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob(Method::PUT, &format!("/{name}"), &[("restype", "container")], None).await.map(drop)
+        self.blob(Method::PUT, &format!("/{name}"), &[("restype", "container")], None)
+            .await
+            .map(drop)
     }
 
     /// Creates a container unless it exists.
     pub async fn ensure_container(&self, name: &str) -> anyhow::Result<()> {
         match self.create_container(name).await {
-            Err(error) if error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == 409) => {
+            Err(error)
+                if error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == 409) =>
+            {
                 Ok(())
             }
             result => result,
@@ -85,7 +92,9 @@ impl Client {
         length: u64,
     ) -> anyhow::Result<()> {
         let bar = ProgressBar::new(length);
-        bar.set_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes}")?);
+        bar.set_style(ProgressStyle::with_template(
+            "{bar:40} {binary_bytes} of {binary_total_bytes}",
+        )?);
         self.send_file(container, name, file, length, &bar).await?;
         bar.finish_and_clear();
         Ok(())
@@ -101,10 +110,13 @@ impl Client {
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
         let content = Content::File { file, length, bar };
-        self.blob(Method::PUT, &format!("/{container}/{}", path(name)), &[], Some(content)).await.map(drop)
+        self.blob(Method::PUT, &format!("/{container}/{}", path(name)), &[], Some(content))
+            .await
+            .map(drop)
     }
 
-    /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted upload are not sent again.
+    /// Uploads a large file in blocks. Block ids contain checksums, so the blocks of an interrupted
+    /// upload are not sent again.
     pub async fn send_blocks(
         &self,
         container: &str,
@@ -120,26 +132,38 @@ impl Client {
             let mut block = Vec::new();
             (&mut source).take(BLOCK).read_to_end(&mut block).await?;
             let length = block.len() as u64;
-            let id = STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
+            let id =
+                STANDARD.encode(format!("{number:05}{}", &blake3::hash(&block).to_hex()[..32]));
             if !stored.contains(&id) {
                 self.put_block(container, name, &id, block).await?;
             }
             bar.inc(length);
             ids.push(id);
         }
-        self.commit_blocks(container, name, &ids, &[("x-ms-blob-content-md5", &STANDARD.encode(facts.md5))])
-            .await
-            .map(drop)
+        self.commit_blocks(
+            container,
+            name,
+            &ids,
+            &[("x-ms-blob-content-md5", &STANDARD.encode(facts.md5))],
+        )
+        .await
+        .map(drop)
     }
 
     /// Lists the ids of a blob's committed and staged blocks. The blob need not exist.
     pub async fn block_ids(&self, container: &str, name: &str) -> anyhow::Result<BTreeSet<String>> {
         let query = [("blocklisttype", "all"), ("comp", "blocklist")];
-        let list = match self.blob(Method::GET, &format!("/{container}/{}", path(name)), &query, None).await {
+        let list = match self
+            .blob(Method::GET, &format!("/{container}/{}", path(name)), &query, None)
+            .await
+        {
             Err(error) if status_of(&error) == Some(404) => String::new(),
             answer => String::from_utf8(self.whole(answer?).await?)?,
         };
-        Ok(list.split("<Name>").filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned())).collect())
+        Ok(list
+            .split("<Name>")
+            .filter_map(|rest| Some(rest.split_once("</Name>")?.0.to_owned()))
+            .collect())
     }
 
     pub async fn put_block(
@@ -166,9 +190,21 @@ impl Client {
         let target = format!("/{container}/{}", path(name));
         let list = format!("<BlockList>{list}</BlockList>").into_bytes();
         let answer = self
-            .with_headers(Method::PUT, &target, &[("comp", "blocklist")], Some(list.into()), headers)
+            .with_headers(
+                Method::PUT,
+                &target,
+                &[("comp", "blocklist")],
+                Some(list.into()),
+                headers,
+            )
             .await?;
-        Ok(answer.response.headers().get("etag").context("the answer has no ETag")?.to_str()?.to_owned())
+        Ok(answer
+            .response
+            .headers()
+            .get("etag")
+            .context("the answer has no ETag")?
+            .to_str()?
+            .to_owned())
     }
 
     /// Downloads a blob, starting at the offset `bytes`.
@@ -227,7 +263,8 @@ impl Client {
         Ok(blobs.into_iter().filter_map(listed).collect())
     }
 
-    /// Lists the blobs with this prefix, with their lengths and any known checksums; `None` if the container does not exist.
+    /// Lists the blobs with this prefix, with their lengths and any known checksums; `None` if the
+    /// container does not exist.
     pub async fn blobs_from(
         &self,
         container: &str,
@@ -254,11 +291,16 @@ impl Client {
     }
 
     /// All entries of a list, page by page.
-    async fn entries(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Vec<blob_list::Entry>> {
+    async fn entries(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+    ) -> anyhow::Result<Vec<blob_list::Entry>> {
         let mut all = Vec::new();
         let mut marker = String::new();
         loop {
-            let mut query: BTreeMap<&str, &str> = query.iter().copied().chain([("comp", "list")]).collect();
+            let mut query: BTreeMap<&str, &str> =
+                query.iter().copied().chain([("comp", "list")]).collect();
             if !marker.is_empty() {
                 query.insert("marker", &marker);
             }
@@ -274,8 +316,15 @@ impl Client {
         }
     }
 
-    pub async fn put_blob(&self, container: &str, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
-        self.blob(Method::PUT, &format!("/{container}/{name}"), &[], Some(content.into())).await.map(drop)
+    pub async fn put_blob(
+        &self,
+        container: &str,
+        name: &str,
+        content: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        self.blob(Method::PUT, &format!("/{container}/{name}"), &[], Some(content.into()))
+            .await
+            .map(drop)
     }
 
     pub async fn get_blob_range(
@@ -311,10 +360,13 @@ impl Client {
     }
 
     pub async fn delete_container(&self, name: &str) -> anyhow::Result<()> {
-        self.blob(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None).await.map(drop)
+        self.blob(Method::DELETE, &format!("/{name}"), &[("restype", "container")], None)
+            .await
+            .map(drop)
     }
 
-    /// Makes one signed Blob call. `path` is relative to the account and needs no encoding. A request body is uploaded as a whole blob.
+    /// Makes one signed Blob call. `path` is relative to the account and needs no encoding. A
+    /// request body is uploaded as a whole blob.
     async fn blob(
         &self,
         method: Method,
@@ -336,7 +388,8 @@ impl Client {
         headers: &[(&str, &str)],
     ) -> anyhow::Result<Answer> {
         let repeat = if method == Method::GET { Repeat::Safe } else { Repeat::Never };
-        let call = |there| self.send_blob_request(there, (&method, path, query), body.as_ref(), headers);
+        let call =
+            |there| self.send_blob_request(there, (&method, path, query), body.as_ref(), headers);
         self.coordinators.call(repeat, call).await
     }
 
@@ -368,7 +421,8 @@ impl Client {
             text.push_str(&format!("\n{name}:{value}"));
         }
         let request = self.http.request(method.clone(), url).query(query);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request =
+            headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.header("authorization", self.authorization(&text));
         let response = request.header("content-length", length).body(body).send().await;
         let response = response.with_context(|| format!("{} does not answer", there.blob))?;

@@ -1,7 +1,9 @@
-//! Chooses the coordinator that gets a request, and fails over to the next one if that coordinator stops answering.
+//! Chooses the coordinator that gets a request, and fails over to the next one if that coordinator
+//! stops answering.
 //!
-//! An upload or a wait for events may take long, so a slow request does not show that a coordinator has failed. While a request is pending,
-//! the client probes `/readyz`, and fails over if the probe gets no answer and another coordinator is ready.
+//! An upload or a wait for events may take long, so a slow request does not show that a coordinator
+//! has failed. While a request is pending, the client probes `/readyz`, and fails over if the probe
+//! gets no answer and another coordinator is ready.
 
 use super::refused::Refused;
 use futures::future::select_ok;
@@ -19,11 +21,13 @@ const FIRST_PROBE: Duration = Duration::from_secs(1);
 const PROBE_EVERY: Duration = Duration::from_secs(4);
 /// How long the current coordinator has to answer a probe before the others are probed too.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Timeout for probing another coordinator. It is longer than the time that `/readyz` waits for a quorum.
+/// Timeout for probing another coordinator. It is longer than the time that `/readyz` waits for a
+/// quorum.
 const PROBE_OTHER_WITHIN: Duration = Duration::from_secs(3);
 /// A coordinator that has answered within this time is assumed to be alive.
 const FRESH: Duration = Duration::from_secs(2);
-/// How long to wait for a silent coordinator when the request cannot go to another one. Also the time after which no retry starts.
+/// How long to wait for a silent coordinator when the request cannot go to another one. Also the
+/// time after which no retry starts.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Whether a request may be sent again although a coordinator may have received it.
@@ -46,7 +50,11 @@ impl std::error::Error for Unanswered {}
 
 impl fmt::Display for Unanswered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} did not answer in time; `lote status` shows the state of the cluster", self.endpoint)
+        write!(
+            f,
+            "{} did not answer in time; `lote status` shows the state of the cluster",
+            self.endpoint
+        )
     }
 }
 
@@ -89,7 +97,8 @@ enum Verdict {
 #[derive(Debug)]
 pub(super) struct Coordinators {
     http: reqwest::Client,
-    /// The `lote.env` that listed the coordinators. A coordinator that restarts may write new addresses into it.
+    /// The `lote.env` that listed the coordinators. A coordinator that restarts may write new
+    /// addresses into it.
     source: Option<PathBuf>,
     known: Mutex<Known>,
 }
@@ -105,7 +114,11 @@ struct Known {
 
 impl Coordinators {
     /// Creates the list of coordinators. `all` must not be empty.
-    pub fn new(http: reqwest::Client, all: Vec<Interfaces>, source: Option<PathBuf>) -> Coordinators {
+    pub fn new(
+        http: reqwest::Client,
+        all: Vec<Interfaces>,
+        source: Option<PathBuf>,
+    ) -> Coordinators {
         Coordinators {
             http,
             source,
@@ -133,8 +146,13 @@ impl Coordinators {
         self.known().all.len()
     }
 
-    /// Sends a request to one coordinator after the other, until one answers it or `repeat` forbids another try.
-    pub async fn call<T, F>(&self, repeat: Repeat, send: impl Fn(Interfaces) -> F) -> anyhow::Result<T>
+    /// Sends a request to one coordinator after the other, until one answers it or `repeat` forbids
+    /// another try.
+    pub async fn call<T, F>(
+        &self,
+        repeat: Repeat,
+        send: impl Fn(Interfaces) -> F,
+    ) -> anyhow::Result<T>
     where
         F: Future<Output = anyhow::Result<T>>,
     {
@@ -163,12 +181,15 @@ impl Coordinators {
             if failure == Failure::Replaced {
                 continue;
             }
-            if (repeat == Repeat::Never && failure != Failure::NotSent) || began.elapsed() >= PATIENCE {
+            if (repeat == Repeat::Never && failure != Failure::NotSent)
+                || began.elapsed() >= PATIENCE
+            {
                 return Err(error);
             }
             tried += 1;
             is_any_busy |= failure == Failure::Busy;
-            // Prefer the error of a busy coordinator: it says what is wrong with the cluster, which a connection error does not.
+            // Prefer the error of a busy coordinator: it says what is wrong with the cluster, which
+            // a connection error does not.
             let error = kept.take().filter(|_| failure != Failure::Busy).unwrap_or(error);
             if tried < self.count() {
                 kept = Some(error);
@@ -183,8 +204,9 @@ impl Coordinators {
         }
     }
 
-    /// Runs `work`, which waits for the coordinator `there`, and fails if that coordinator stops answering. With `may_leave`, also fails as
-    /// soon as another coordinator is ready and this one is not.
+    /// Runs `work`, which waits for the coordinator `there`, and fails if that coordinator stops
+    /// answering. With `may_leave`, also fails as soon as another coordinator is ready and this one
+    /// is not.
     pub async fn watched<T>(
         &self,
         there: &Interfaces,
@@ -200,7 +222,8 @@ impl Coordinators {
         }
     }
 
-    /// Returns when the client should give up on the coordinator; `true` if another coordinator has replaced it.
+    /// Returns when the client should give up on the coordinator; `true` if another coordinator has
+    /// replaced it.
     async fn watch(&self, there: &Interfaces, may_leave: bool) -> bool {
         let mut heard = Instant::now();
         sleep(if may_leave { FIRST_PROBE } else { PROBE_EVERY }).await;
@@ -329,7 +352,8 @@ mod tests {
     }
 
     impl Mock {
-        /// `answer` maps a request to the bytes that are sent before the connection closes. With `None` the connection stays silent.
+        /// `answer` maps a request to the bytes that are sent before the connection closes. With
+        /// `None` the connection stays silent.
         async fn start(answer: fn(&str) -> Option<&'static str>) -> Mock {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -359,7 +383,8 @@ mod tests {
     }
 
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
-    const BUSY: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
+    const BUSY: &str =
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
 
     #[tokio::test]
     async fn a_read_passes_over_busy_and_frozen_coordinators_and_stays_with_the_one_that_answers() {
@@ -377,13 +402,18 @@ mod tests {
     async fn a_write_is_not_sent_to_a_frozen_coordinator() {
         let frozen = Mock::start(|_| None).await;
         let good = Mock::start(|_| Some(OK)).await;
-        client_of_all(&[&frozen.endpoint, &good.endpoint]).unwrap().post("/pools", &json!({})).await.unwrap();
+        client_of_all(&[&frozen.endpoint, &good.endpoint])
+            .unwrap()
+            .post("/pools", &json!({}))
+            .await
+            .unwrap();
         assert_eq!([&frozen, &good].map(|mock| mock.got("POST /pools")), [0, 1]);
     }
 
     #[tokio::test]
     async fn a_write_whose_answer_is_lost_is_repeated_only_if_that_is_safe() {
-        let lossy = Mock::start(|request| Some(if request.starts_with("GET") { OK } else { "" })).await;
+        let lossy =
+            Mock::start(|request| Some(if request.starts_with("GET") { OK } else { "" })).await;
         let good = Mock::start(|_| Some(OK)).await;
         let client = || client_of_all(&[&lossy.endpoint, &good.endpoint]).unwrap();
         assert!(client().post("/once", &json!({})).await.is_err());

@@ -33,7 +33,12 @@ struct DataDirParser;
 impl TypedValueParser for DataDirParser {
     type Value = PathBuf;
 
-    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<PathBuf, clap::Error> {
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<PathBuf, clap::Error> {
         PathBufValueParser::new().parse_ref(command, arg, value).map(find)
     }
 
@@ -44,7 +49,11 @@ impl TypedValueParser for DataDirParser {
         value: &OsStr,
         source: ValueSource,
     ) -> Result<PathBuf, clap::Error> {
-        if source == ValueSource::DefaultValue { Ok(unnamed()) } else { self.parse_ref(command, arg, value) }
+        if source == ValueSource::DefaultValue {
+            Ok(unnamed())
+        } else {
+            self.parse_ref(command, arg, value)
+        }
     }
 }
 
@@ -54,18 +63,23 @@ pub fn usual() -> PathBuf {
     named.map_or_else(unnamed, |named| find(named.into()))
 }
 
-/// The nearest `.lote`, or else the personal queue. Any other cluster of this user comes first even if it is down, because jobs must not
-/// go elsewhere during an outage.
+/// The nearest `.lote`, or else the personal queue. Any other cluster of this user comes first even
+/// if it is down, because jobs must not go elsewhere during an outage.
 fn unnamed() -> PathBuf {
     let nearest = find(NEAREST.into());
     match personal::folder() {
-        Some(queue) if is_none(&nearest) && personal::is_own(&queue) && !pass::is_configured() => queue,
-        _ if is_none(&nearest) && is_root_of_service() && !pass::is_configured() => OF_SERVICE.into(),
+        Some(queue) if is_none(&nearest) && personal::is_own(&queue) && !pass::is_configured() => {
+            queue
+        }
+        _ if is_none(&nearest) && is_root_of_service() && !pass::is_configured() => {
+            OF_SERVICE.into()
+        }
         _ => nearest,
     }
 }
 
-/// Whether the caller is root on a coordinator's machine. Root is no person, so no worker signs it in.
+/// Whether the caller is root on a coordinator's machine. Root is no person, so no worker signs it
+/// in.
 fn is_root_of_service() -> bool {
     rustix::process::geteuid().is_root() && is_member(Path::new(OF_SERVICE))
 }
@@ -86,29 +100,35 @@ pub fn state_home() -> Option<PathBuf> {
     named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))
 }
 
-/// Searches the folders above `here` for a data folder. Skips other users' folders, which could send our jobs to another cluster, and
-/// root's folders that we cannot read.
+/// Searches the folders above `here` for a data folder. Skips other users' folders, which could
+/// send our jobs to another cluster, and root's folders that we cannot read.
 fn above(here: &Path, user: u32) -> Option<PathBuf> {
     let is_ours = |folder: &PathBuf| {
-        fs::symlink_metadata(folder).is_ok_and(|facts| facts.is_dir() && [0, user].contains(&facts.uid()))
+        fs::symlink_metadata(folder)
+            .is_ok_and(|facts| facts.is_dir() && [0, user].contains(&facts.uid()))
             && !is_closed(folder)
     };
     here.ancestors().skip(1).map(|folder| folder.join(NEAREST)).find(is_ours)
 }
 
-/// Whether no data folder was named and no usable one was found. The command then tries to sign in through a saved login or a local worker.
+/// Whether no data folder was named and no usable one was found. The command then tries to sign in
+/// through a saved login or a local worker.
 pub fn is_none(data_dir: &Path) -> bool {
     data_dir == Path::new(NEAREST) && (!data_dir.exists() || is_closed(data_dir))
 }
 
 /// Whether this user may not read the folder's key.
 fn is_closed(folder: &Path) -> bool {
-    File::open(folder.join(ENV_FILE)).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    File::open(folder.join(ENV_FILE))
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
-/// Whether the data folder belongs to a cluster started by `lote up`, whose workers are on this machine.
+/// Whether the data folder belongs to a cluster started by `lote up`, whose workers are on this
+/// machine.
 pub fn is_up(data_dir: &Path) -> bool {
-    data_dir.join(ACCOUNT_FILE).exists() && data_dir.join("workers").is_dir() && !is_member(data_dir)
+    data_dir.join(ACCOUNT_FILE).exists()
+        && data_dir.join("workers").is_dir()
+        && !is_member(data_dir)
 }
 
 /// The one account of an embedded cluster.
@@ -125,7 +145,9 @@ impl Account {
     }
 
     pub fn key_bytes(&self) -> anyhow::Result<Vec<u8>> {
-        base64::engine::general_purpose::STANDARD.decode(&self.key).context("the account key is not base64")
+        base64::engine::general_purpose::STANDARD
+            .decode(&self.key)
+            .context("the account key is not base64")
     }
 }
 

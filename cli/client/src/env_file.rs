@@ -16,7 +16,8 @@ pub const ENV_FILE: &str = "lote.env";
 /// The `lote.env` of a stopped coordinator whose cluster has other coordinators.
 pub const STOPPED_ENV_FILE: &str = "stopped.lote.env";
 
-/// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with spaces between them.
+/// The variable of `lote.env` that lists the other coordinators, each as `BATCH_URL,BLOB_URL`, with
+/// spaces between them.
 pub const OTHERS: &str = "LOTE_OTHER_COORDINATORS";
 
 /// The URLs of the Batch and Blob interfaces.
@@ -35,7 +36,8 @@ pub fn setting(env: &BTreeMap<String, String>, name: &str) -> anyhow::Result<Str
     env.get(name).cloned().with_context(|| format!("{name} is missing in lote.env"))
 }
 
-/// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob endpoints include the account's name.
+/// The coordinators that a `lote.env` lists, starting with the one that wrote the file. Their Blob
+/// endpoints include the account's name.
 pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interfaces>> {
     let batch = setting(env, "AZURE_BATCH_ENDPOINT")?;
     let blob = setting(env, "AZURE_STORAGE_BLOB_ENDPOINT")?;
@@ -43,9 +45,13 @@ pub fn coordinators(env: &BTreeMap<String, String>) -> anyhow::Result<Vec<Interf
     let mut all = vec![Interfaces { batch, blob }];
     for pair in env.get(OTHERS).into_iter().flat_map(|others| others.split_whitespace()) {
         let urls = pair.split_once(',');
-        let (batch, blob) = urls.with_context(|| format!("{OTHERS} has `{pair}`, not BATCH_URL,BLOB_URL"))?;
+        let (batch, blob) =
+            urls.with_context(|| format!("{OTHERS} has `{pair}`, not BATCH_URL,BLOB_URL"))?;
         if all.iter().all(|known| known.batch != batch) {
-            all.push(of_account(&Interfaces { batch: batch.to_owned(), blob: blob.to_owned() }, &account));
+            all.push(of_account(
+                &Interfaces { batch: batch.to_owned(), blob: blob.to_owned() },
+                &account,
+            ));
         }
     }
     Ok(all)
@@ -56,10 +62,11 @@ pub fn of_account(there: &Interfaces, account: &str) -> Interfaces {
     Interfaces { batch: there.batch.clone(), blob: format!("{}/{account}", there.blob) }
 }
 
-/// Whether a client of the endpoint `own` can also use `other`. The client must not fall back from HTTPS to HTTP, and cannot reach another
-/// machine at that machine's loopback address.
+/// Whether a client of the endpoint `own` can also use `other`. The client must not fall back from
+/// HTTPS to HTTP, and cannot reach another machine at that machine's loopback address.
 fn is_alternative(own: &str, other: &str) -> bool {
-    own.starts_with("https:") == other.starts_with("https:") && (is_loopback(own) || !is_loopback(other))
+    own.starts_with("https:") == other.starts_with("https:")
+        && (is_loopback(own) || !is_loopback(other))
 }
 
 /// Returns the variables for clients, and writes the list of trusted authorities into the folder.
@@ -86,8 +93,10 @@ pub fn settings(
         // Lets `lote` find the cluster from any working directory.
         ("LOTE_DATA_DIR", folder.display().to_string()),
     ];
-    let others = endpoints.others.iter().filter(|other| is_alternative(&endpoints.batch, &other.batch));
-    let others: Vec<String> = others.map(|other| format!("{},{}", other.batch, other.blob)).collect();
+    let others =
+        endpoints.others.iter().filter(|other| is_alternative(&endpoints.batch, &other.batch));
+    let others: Vec<String> =
+        others.map(|other| format!("{},{}", other.batch, other.blob)).collect();
     if !others.is_empty() {
         pairs.push((OTHERS, others.join(" ")));
     }
@@ -108,7 +117,8 @@ pub fn settings(
 
 /// Formats variables in shell syntax.
 pub fn env_text(pairs: &[(&str, String)]) -> String {
-    let line = |(name, value): &(&str, String)| format!("{name}='{}'\n", value.replace('\'', r"'\''"));
+    let line =
+        |(name, value): &(&str, String)| format!("{name}='{}'\n", value.replace('\'', r"'\''"));
     pairs.iter().map(line).collect()
 }
 
@@ -117,7 +127,9 @@ pub fn read_env(path: &Path) -> anyhow::Result<std::collections::BTreeMap<String
     let bytes = fs::read(path).map_err(|error| anyhow::anyhow!(unreadable(path, &error)))?;
     let words = text::decoded(&bytes).and_then(|text| Ok(shell_words::split(&text)?));
     let words = words.with_context(|| format!("{} is damaged", path.display()))?;
-    let pair = |word: &String| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let pair = |word: &String| {
+        word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+    };
     Ok(words.iter().filter_map(pair).collect())
 }
 
@@ -132,22 +144,27 @@ fn unreadable(path: &Path, error: &std::io::Error) -> String {
         return message;
     }
     if path.parent() == Some(Path::new(OF_SERVICE)) && path.with_file_name(ACCOUNT_FILE).exists() {
-        return format!("no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why");
+        return format!(
+            "no coordinator answers for {folder}; `systemctl status lote-coordinator` shows why"
+        );
     }
     // `lote init` creates the account file; the first start creates the other files.
     if path.with_file_name("coordinator").is_dir() || path.with_file_name(ACCOUNT_FILE).exists() {
         return format!(
-            "no coordinator answers for {folder}: it is not running (start it with `lote up` or `lote coordinator`), or it waits for a \
-             majority of the coordinators; its log says which"
+            "no coordinator answers for {folder}: it is not running (start it with `lote up` or \
+             `lote coordinator`), or it waits for a majority of the coordinators; its log says \
+             which"
         );
     }
     if path.with_file_name("cluster.json").exists() {
         return format!(
-            "{folder} is a worker's; name the folder of a coordinator with --data-dir or LOTE_DATA_DIR"
+            "{folder} is a worker's; name the folder of a coordinator with --data-dir or \
+             LOTE_DATA_DIR"
         );
     }
     format!(
-        "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"
+        "no cluster seems to run here: there is no {file}; start one with `lote up` or `lote up \
+         --detach`, or name its folder with --data-dir or LOTE_DATA_DIR"
     )
 }
 

@@ -3,11 +3,12 @@
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
-/// This variable tells commands that the cluster is temporary (`lote up -- COMMAND`). Its value is the log folder, if any.
+/// This variable tells commands that the cluster is temporary (`lote up -- COMMAND`). Its value is
+/// the log folder, if any.
 pub const TEMPORARY_CLUSTER: &str = "LOTE_TEMPORARY";
 
-/// Suggests these commands as the next step. A temporary cluster is gone by then, so the hint names its logs instead: `place` is a
-/// path below the log folder.
+/// Suggests these commands as the next step. A temporary cluster is gone by then, so the hint names
+/// its logs instead: `place` is a path below the log folder.
 pub fn next_step(commands: String, place: &str) -> String {
     match std::env::var_os(TEMPORARY_CLUSTER) {
         Some(logs) if !io::stdout().is_terminal() => {

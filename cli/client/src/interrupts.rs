@@ -4,18 +4,21 @@ use anyhow::Context;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal as listen};
 
-/// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal ignored at start-up, as by `nohup`, stays ignored.
+/// Catches the signals that end a command: SIGINT, SIGTERM and SIGHUP. A signal ignored at
+/// start-up, as by `nohup`, stays ignored.
 #[derive(Debug)]
 pub struct Interrupts(Vec<(Signal, u8)>);
 
 impl Interrupts {
     pub fn listen() -> anyhow::Result<Interrupts> {
-        let status =
-            std::fs::read_to_string("/proc/self/status").context("looking which signals are ignored")?;
+        let status = std::fs::read_to_string("/proc/self/status")
+            .context("looking which signals are ignored")?;
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);
+        let ignored =
+            ignored.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok()).unwrap_or(0);
         let kinds = [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()];
-        let heard = kinds.into_iter().filter(|kind| (ignored >> (kind.as_raw_value() - 1)) & 1 == 0);
+        let heard =
+            kinds.into_iter().filter(|kind| (ignored >> (kind.as_raw_value() - 1)) & 1 == 0);
         let code = |kind: SignalKind| u8::try_from(128 + kind.as_raw_value()).unwrap_or(u8::MAX);
         let heard = heard.map(|kind| anyhow::Ok((listen(kind)?, code(kind))));
         Ok(Interrupts(heard.collect::<anyhow::Result<Vec<_>>>()?))

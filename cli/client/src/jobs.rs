@@ -21,7 +21,12 @@ pub async fn why_it_waits(client: &Client, job: &str) -> Option<String> {
 }
 
 /// Changes the time limit or the resources of a job's tasks.
-pub async fn change_needs(client: &Client, job: &str, change: &NeedsChange) -> anyhow::Result<ChangedNeeds> {
-    let answer = client.post_repeatable(&needs::path(&part(job)), &serde_json::to_value(change)?).await;
+pub async fn change_needs(
+    client: &Client,
+    job: &str,
+    change: &NeedsChange,
+) -> anyhow::Result<ChangedNeeds> {
+    let answer =
+        client.post_repeatable(&needs::path(&part(job)), &serde_json::to_value(change)?).await;
     Ok(serde_json::from_slice(&answer.map_err(crate::queue::of_older)?)?)
 }

@@ -1,8 +1,10 @@
-//! A small signed client of the two REST interfaces, for every command that talks to a running cluster.
+//! A small signed client of the two REST interfaces, for every command that talks to a running
+//! cluster.
 //!
-//! There is no maintained Azure Batch crate, and the Azure storage crate does not support shared keys. So this crate computes both
-//! signatures (`batch-wire.md` §3, `blob-wire.md` §3) and leaves the rest to `reqwest`. The client knows all coordinators; `coordinators`
-//! decides which one gets a request, and whether the request is repeated.
+//! There is no maintained Azure Batch crate, and the Azure storage crate does not support shared
+//! keys. So this crate computes both signatures (`batch-wire.md` §3, `blob-wire.md` §3) and leaves
+//! the rest to `reqwest`. The client knows all coordinators; `coordinators` decides which one gets
+//! a request, and whether the request is repeated.
 
 mod blobs;
 mod coordinators;
@@ -58,18 +60,21 @@ const API_VERSION: &str = "2024-02-01.19.0";
 const BLOB_VERSION: &str = "2023-11-03";
 const JSON: &str = "application/json; odata=minimalmetadata; charset=utf-8";
 
-/// Timeout for a response of the Batch API, and for each piece of a file, from a coordinator that is otherwise alive.
+/// Timeout for a response of the Batch API, and for each piece of a file, from a coordinator that
+/// is otherwise alive.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 /// How long a command that follows a job waits for the cluster to come back.
 const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Shorter outages are not reported to the user. A command that has never reached the cluster gives up after this time.
+/// Shorter outages are not reported to the user. A command that has never reached the cluster gives
+/// up after this time.
 const OUTAGE_SHORT: Duration = Duration::from_secs(6);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The endpoints of a cluster, and the caller's credentials for it.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The first Batch endpoint in `lote.env` or in the user's pass (sign-in credential). [`Client::current`] returns the endpoints in use.
+    /// The first Batch endpoint in `lote.env` or in the user's pass (sign-in credential).
+    /// [`Client::current`] returns the endpoints in use.
     pub batch_endpoint: String,
     /// The Blob endpoint, which ends in `/ACCOUNT`.
     pub blob_endpoint: String,
@@ -97,13 +102,14 @@ impl Client {
     /// Creates a client from a cluster's `lote.env`.
     pub fn from_env_file(path: &Path) -> anyhow::Result<Client> {
         let mut env = env_file::read_env(path)?;
-        // If the CA file is missing, look next to `lote.env`: both files may have been copied from another machine.
+        // If the CA file is missing, look next to `lote.env`: both files may have been copied from
+        // another machine.
         let beside = path.with_file_name(CA_FILE);
         if let Some(file) = env.get_mut("LOTE_CA_FILE").filter(|file| !Path::new(file).exists()) {
             ensure!(
                 beside.exists(),
-                "{} is missing: the cluster is served over HTTPS, and clients know it by that file. Copy it from where {} comes \
-                 from; it lies beside it there",
+                "{} is missing: the cluster is served over HTTPS, and clients know it by that \
+                 file. Copy it from where {} comes from; it lies beside it there",
                 beside.display(),
                 path.display()
             );
@@ -133,7 +139,8 @@ impl Client {
     ) -> anyhow::Result<Client> {
         let first = all.first().context("no coordinator is known")?.clone();
         let http = http.connect_timeout(PATIENCE).build()?;
-        // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator restarts.
+        // Always reload from `lote.env`, which replaces `stopped.lote.env` when the coordinator
+        // restarts.
         let source = source.map(|path| path.with_file_name(env_file::ENV_FILE));
         let coordinators = Arc::new(Coordinators::new(http.clone(), all, source));
         Ok(Client {
@@ -146,21 +153,25 @@ impl Client {
         })
     }
 
-    /// A client for the cluster of a data folder. If the folder's coordinator is stopped, the client uses the other coordinators.
+    /// A client for the cluster of a data folder. If the folder's coordinator is stopped, the
+    /// client uses the other coordinators.
     pub fn of(data_dir: &Path) -> anyhow::Result<Client> {
         Client::of_running(data_dir).or_else(|error| {
             Client::from_env_file(&data_dir.join(env_file::STOPPED_ENV_FILE)).map_err(|_| error)
         })
     }
 
-    /// A client that asks only the folder's own coordinator, for commands that report that coordinator's view.
+    /// A client that asks only the folder's own coordinator, for commands that report that
+    /// coordinator's view.
     pub fn of_one(data_dir: &Path) -> anyhow::Result<Client> {
         let client = Client::of_running(data_dir)?;
-        let coordinators = Arc::new(Coordinators::new(client.http.clone(), vec![client.current()], None));
+        let coordinators =
+            Arc::new(Coordinators::new(client.http.clone(), vec![client.current()], None));
         Ok(Client { coordinators, ..client })
     }
 
-    /// Creates a client from the data folder or, if there is no such folder, from the user's pass (sign-in credential) or the environment.
+    /// Creates a client from the data folder or, if there is no such folder, from the user's pass
+    /// (sign-in credential) or the environment.
     fn of_running(data_dir: &Path) -> anyhow::Result<Client> {
         let error = match Client::from_env_file(&data_dir.join(env_file::ENV_FILE)) {
             Ok(client) => match personal::down_message(data_dir) {
@@ -175,14 +186,18 @@ impl Client {
         {
             return Client::from_pass(holder, interfaces);
         }
-        // Users other than the operator may have the variables of `lote.env` without access to its folder.
-        let is_said = std::env::var_os("LOTE_DATA_DIR").is_some_and(|said| said == data_dir.as_os_str());
-        let said = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        // Users other than the operator may have the variables of `lote.env` without access to its
+        // folder.
+        let is_said =
+            std::env::var_os("LOTE_DATA_DIR").is_some_and(|said| said == data_dir.as_os_str());
+        let said = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
         is_said.then(|| Client::from_env(&said.collect()).ok()).flatten().ok_or(error)
     }
 
-    /// Creates a client from a pass (sign-in credential). `interfaces` names a reachable coordinator, which is asked first.
+    /// Creates a client from a pass (sign-in credential). `interfaces` names a reachable
+    /// coordinator, which is asked first.
     pub fn from_pass(holder: Holder, interfaces: Interfaces) -> anyhow::Result<Client> {
         let pass = holder.pass();
         let mut all: Vec<&Interfaces> = pass::safe_coordinators(&pass).collect();
@@ -192,14 +207,16 @@ impl Client {
         Client::new(http, all, (pass.account, Proof::Pass(Arc::new(holder))), None)
     }
 
-    /// The endpoints of the coordinator that gets the next request. The Blob endpoint includes the account.
+    /// The endpoints of the coordinator that gets the next request. The Blob endpoint includes the
+    /// account.
     pub fn current(&self) -> Interfaces {
         self.coordinators.current()
     }
 
     /// The endpoints of all coordinators but the one that is named first, as `lote.env` lists them.
     pub fn others(&self) -> Vec<Interfaces> {
-        let others = self.coordinators.all().into_iter().filter(|there| there.batch != self.batch_endpoint);
+        let others =
+            self.coordinators.all().into_iter().filter(|there| there.batch != self.batch_endpoint);
         let base = |there: Interfaces| {
             let blob = there.blob.strip_suffix(&format!("/{}", self.account))?.to_owned();
             Some(Interfaces { blob, ..there })
@@ -221,10 +238,12 @@ impl Client {
 
     /// Fetches the typed answer of one of Lote's own routes.
     pub async fn fetch<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        T::deserialize(&self.get(path).await?).with_context(|| format!("reading the answer of {path}"))
+        T::deserialize(&self.get(path).await?)
+            .with_context(|| format!("reading the answer of {path}"))
     }
 
-    /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or has lost its majority.
+    /// Like [`Client::get`], for commands that follow a job: waits for a cluster that restarts or
+    /// has lost its majority.
     pub async fn get_patiently(&self, path: &str) -> anyhow::Result<Value> {
         let began = Instant::now();
         let mut is_said = false;
@@ -238,12 +257,16 @@ impl Client {
                 }
                 Err(error) => error,
             };
-            let limit = if self.coordinators.has_ever_answered() { OUTAGE_MAX } else { OUTAGE_SHORT };
+            let limit =
+                if self.coordinators.has_ever_answered() { OUTAGE_MAX } else { OUTAGE_SHORT };
             if !is_passing(&error) || began.elapsed() >= limit {
                 return Err(error);
             }
             if !is_said && began.elapsed() >= OUTAGE_SHORT {
-                eprintln!("lote: {error}\nlote: trying again for {} minutes", OUTAGE_MAX.as_secs() / 60);
+                eprintln!(
+                    "lote: {error}\nlote: trying again for {} minutes",
+                    OUTAGE_MAX.as_secs() / 60
+                );
                 is_said = true;
             }
             sleep(OUTAGE_PAUSE).await;
@@ -265,13 +288,22 @@ impl Client {
         Ok(all)
     }
 
-    /// Streams a file to `out` from the offset `bytes`, and advances `bytes`. An interrupted transfer resumes at that offset.
-    pub async fn get_after(&self, path: &str, bytes: &mut u64, out: &mut impl Write) -> anyhow::Result<()> {
+    /// Streams a file to `out` from the offset `bytes`, and advances `bytes`. An interrupted
+    /// transfer resumes at that offset.
+    pub async fn get_after(
+        &self,
+        path: &str,
+        bytes: &mut u64,
+        out: &mut impl Write,
+    ) -> anyhow::Result<()> {
         let first = *bytes;
         let mut fruitless = 0;
         loop {
             let before = *bytes;
-            let mut answer = match self.open(path, (before > 0).then(|| format!("bytes={before}-"))).await {
+            let mut answer = match self
+                .open(path, (before > 0).then(|| format!("bytes={before}-")))
+                .await
+            {
                 // The connection broke after the last byte, so the download is complete.
                 Err(error) if before > first && code_of(&error) == "InvalidRange" => return Ok(()),
                 answer => answer?,
@@ -320,11 +352,22 @@ impl Client {
     }
 
     /// Like [`Client::make`], for a request with an idempotency key.
-    pub async fn make_repeatable(&self, path: &str, body: &Value, id: &str) -> anyhow::Result<Vec<u8>> {
+    pub async fn make_repeatable(
+        &self,
+        path: &str,
+        body: &Value,
+        id: &str,
+    ) -> anyhow::Result<Vec<u8>> {
         self.make_with(path, body, id, Repeat::Safe).await
     }
 
-    async fn make_with(&self, path: &str, body: &Value, id: &str, repeat: Repeat) -> anyhow::Result<Vec<u8>> {
+    async fn make_with(
+        &self,
+        path: &str,
+        body: &Value,
+        id: &str,
+        repeat: Repeat,
+    ) -> anyhow::Result<Vec<u8>> {
         let answer = self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), repeat).await;
         answer.map_err(|mut error| {
             if let Some(refused) = error.downcast_mut::<Refused>() {
@@ -334,25 +377,30 @@ impl Client {
         })
     }
 
-    /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late it arrives.
+    /// Like [`Client::post`], for an idempotent request: a duplicate changes nothing, however late
+    /// it arrives.
     pub async fn post_repeatable(&self, path: &str, body: &Value) -> anyhow::Result<Vec<u8>> {
         self.batch(Method::POST, path, Some(serde_json::to_vec(body)?), Repeat::Safe).await
     }
 
     pub async fn patch(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PATCH, path, Some(serde_json::to_vec(body)?), Repeat::Never).await.map(drop)
+        self.batch(Method::PATCH, path, Some(serde_json::to_vec(body)?), Repeat::Never)
+            .await
+            .map(drop)
     }
 
     pub async fn put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
-        self.batch(Method::PUT, path, Some(serde_json::to_vec(body)?), Repeat::Never).await.map(drop)
+        self.batch(Method::PUT, path, Some(serde_json::to_vec(body)?), Repeat::Never)
+            .await
+            .map(drop)
     }
 
     pub async fn delete(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         self.batch(Method::DELETE, path, None, Repeat::Never).await
     }
 
-    /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function encodes the query, but the caller must write a
-    /// `&` in a value as `%26`.
+    /// Makes a signed Batch call. `path` starts with `/` and may have a query. This function
+    /// encodes the query, but the caller must write a `&` in a value as `%26`.
     async fn batch(
         &self,
         method: Method,
@@ -364,7 +412,8 @@ impl Client {
         let body = &body;
         let call = |there: Interfaces| async move {
             let whole = async {
-                let response = send(&there, self.request(&there, method, path, body.clone(), None)).await?;
+                let response =
+                    send(&there, self.request(&there, method, path, body.clone(), None)).await?;
                 Ok(check(method.clone(), path, response).await?.bytes().await?.to_vec())
             };
             in_time(&there, whole).await
@@ -376,14 +425,20 @@ impl Client {
     async fn open(&self, path: &str, range: Option<String>) -> anyhow::Result<Answer> {
         let range = &range;
         let call = |from: Interfaces| async move {
-            let response = send(&from, self.request(&from, &Method::GET, path, None, range.clone())).await?;
+            let response =
+                send(&from, self.request(&from, &Method::GET, path, None, range.clone())).await?;
             Ok(Answer { response: check(Method::GET, path, response).await?, from })
         };
         self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
     }
 
-    /// Reads the next piece of a response body. `repeat` says whether the caller can get the rest from another coordinator.
-    async fn next_piece(&self, answer: &mut Answer, repeat: Repeat) -> anyhow::Result<Option<Bytes>> {
+    /// Reads the next piece of a response body. `repeat` says whether the caller can get the rest
+    /// from another coordinator.
+    async fn next_piece(
+        &self,
+        answer: &mut Answer,
+        repeat: Repeat,
+    ) -> anyhow::Result<Option<Bytes>> {
         let Answer { from, response } = answer;
         let piece = in_time(from, async { Ok(response.chunk().await?) });
         self.coordinators.watched(from, repeat == Repeat::Safe, piece).await
@@ -426,9 +481,11 @@ impl Client {
             (None, _) => "0".to_owned(),
         };
         let content_type = if body.is_some() { JSON } else { "" };
-        let range_line = range.as_ref().map_or_else(String::new, |range| format!("ocp-range:{range}\n"));
+        let range_line =
+            range.as_ref().map_or_else(String::new, |range| format!("ocp-range:{range}\n"));
         let mut text = format!(
-            "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\nocp-date:{date}\n{range_line}/{}{resource}",
+            "{method}\n\n\n{length}\n\n{content_type}\n\n\n\n\n\n\nocp-date:{date}\n{range_line}/\
+             {}{resource}",
             self.account
         );
         for (name, value) in &parameters {
@@ -457,12 +514,15 @@ impl Client {
 
     fn authorization(&self, text: &str) -> String {
         match &self.proof {
-            Proof::Key(key) => format!("SharedKey {}:{}", self.account, STANDARD.encode(sign(key, text))),
+            Proof::Key(key) => {
+                format!("SharedKey {}:{}", self.account, STANDARD.encode(sign(key, text)))
+            }
             Proof::Pass(holder) => format!("Bearer {}", holder.token()),
         }
     }
 
-    /// A stable identifier of the caller in this cluster: the account key, or else the cluster's id and the person's name.
+    /// A stable identifier of the caller in this cluster: the account key, or else the cluster's id
+    /// and the person's name.
     pub fn identity(&self) -> Vec<u8> {
         match &self.proof {
             Proof::Key(key) => key.clone(),
@@ -491,10 +551,16 @@ impl Client {
 }
 
 async fn send(there: &Interfaces, request: RequestBuilder) -> anyhow::Result<Response> {
-    request.send().await.with_context(|| format!("{} does not answer; is the cluster running?", there.batch))
+    request
+        .send()
+        .await
+        .with_context(|| format!("{} does not answer; is the cluster running?", there.batch))
 }
 
-async fn in_time<T>(there: &Interfaces, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn in_time<T>(
+    there: &Interfaces,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let late = |_| Unanswered { endpoint: there.batch.clone(), is_replaced: false };
     timeout(ANSWER_WITHIN, work).await.map_err(late)?
 }
@@ -513,7 +579,8 @@ pub fn path(name: &str) -> String {
 /// Extracts the path and query from a link in a response, for use in the next request.
 fn path_of(link: &str) -> anyhow::Result<String> {
     let url = reqwest::Url::parse(link).with_context(|| format!("`{link}` is no link"))?;
-    let pairs: Vec<String> = url.query_pairs().map(|(name, value)| format!("{name}={value}")).collect();
+    let pairs: Vec<String> =
+        url.query_pairs().map(|(name, value)| format!("{name}={value}")).collect();
     Ok(format!("{}?{}", url.path(), pairs.join("&")))
 }
 
@@ -545,7 +612,8 @@ async fn check(method: Method, path: &str, response: Response) -> anyhow::Result
 pub fn message_of(error: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let message = text(&error["message"]["value"]);
-    let said: Vec<&str> = message.lines().take_while(|line| !line.starts_with("RequestId:")).collect();
+    let said: Vec<&str> =
+        message.lines().take_while(|line| !line.starts_with("RequestId:")).collect();
     if said.len() > 1 {
         return said.join(" ");
     }
@@ -596,7 +664,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// Sends a request to a server that gives these answers in turn; returns the result and the number of tries.
+    /// Sends a request to a server that gives these answers in turn; returns the result and the
+    /// number of tries.
     async fn asked(answers: &[&str]) -> (anyhow::Result<Value>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = testing::client_of(&listener).unwrap();
@@ -606,13 +675,15 @@ mod tests {
                 let (mut connection, _) = listener.accept().await.unwrap();
                 let _ = connection.read(&mut [0; 4_096]).await.unwrap();
                 served += 1;
-                let answer =
-                    format!("HTTP/1.1 {answer}\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}");
+                let answer = format!(
+                    "HTTP/1.1 {answer}\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
+                );
                 connection.write_all(answer.as_bytes()).await.unwrap();
             }
             std::future::pending().await
         };
-        let answer = tokio::select! { answer = client.get("/jobs") => answer, () = serve => unreachable!() };
+        let answer =
+            tokio::select! { answer = client.get("/jobs") => answer, () = serve => unreachable!() };
         (answer, served)
     }
 

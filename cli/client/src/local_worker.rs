@@ -1,7 +1,7 @@
 //! Connects to the worker of this machine, and waits for one that restarts.
 //!
-//! A worker that leaves its tasks running leaves its sockets too. A socket that refuses connections thus belongs to a worker that is
-//! expected back.
+//! A worker that leaves its tasks running leaves its sockets too. A socket that refuses connections
+//! thus belongs to a worker that is expected back.
 
 use anyhow::{Context, ensure};
 use std::io::ErrorKind;
@@ -26,15 +26,17 @@ pub fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
     loop {
         match UnixStream::connect(socket) {
             // The socket is missing for a moment while the new worker replaces it.
-            Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => {}
+            Err(error)
+                if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => {}
             connected => {
-                return connected.with_context(|| format!("asking the worker at {}", socket.display()));
+                return connected
+                    .with_context(|| format!("asking the worker at {}", socket.display()));
             }
         }
         ensure!(
             FIRST_REFUSAL.elapsed() < RESTART_WITHIN,
-            "the worker of this machine, which tells the cluster who you are, is not running; try again later or on another machine, \
-             or ask an operator to start it"
+            "the worker of this machine, which tells the cluster who you are, is not running; try \
+             again later or on another machine, or ask an operator to start it"
         );
         std::thread::sleep(LOOK_EVERY);
     }

@@ -25,7 +25,8 @@ pub async fn members(client: &Client) -> anyhow::Result<Vec<Member>> {
 
 /// Drains a host of the default cluster for this reason; `None` resumes it.
 pub async fn set_drain(host: &str, reason: Option<&str>) -> anyhow::Result<()> {
-    let body = Maintenance { begins: reason.is_some(), at: None, reason: reason.map(str::to_owned) };
+    let body =
+        Maintenance { begins: reason.is_some(), at: None, reason: reason.map(str::to_owned) };
     maintain(&ClientOptions::from_environment(), host, &body).await.map(drop)
 }
 
@@ -41,7 +42,8 @@ pub async fn maintain(
     Ok((client, peer, serde_json::from_slice(&answer)?))
 }
 
-/// Asks for the reboot of a worker's machine. Returns the worker's peer id, and its details from before the request.
+/// Asks for the reboot of a worker's machine. Returns the worker's peer id, and its details from
+/// before the request.
 pub async fn reboot(
     client: &Client,
     common: &ClientOptions,
@@ -51,7 +53,9 @@ pub async fn reboot(
     let peer = find_worker(client, common, "reboot", host).await?;
     match client.post(&reboot_path(&peer), &json!(RebootRequest { reason })).await {
         Err(error) if NO_ROUTE.contains(&code_of(&error)) => {
-            bail!("the coordinator is older than this `lote` and cannot reboot machines; upgrade it")
+            bail!(
+                "the coordinator is older than this `lote` and cannot reboot machines; upgrade it"
+            )
         }
         answer => Ok((peer, serde_json::from_slice(&answer?)?)),
     }
@@ -78,8 +82,8 @@ async fn find_worker(
     Ok(peer)
 }
 
-/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator and worker usually have the same name,
-/// and so do a lost worker and its replacement.
+/// Narrows down an ambiguous name for commands that apply only to workers. A machine's coordinator
+/// and worker usually have the same name, and so do a lost worker and its replacement.
 pub fn keep_workers(members: &mut Vec<Member>, name: &str) {
     let is_worker = |member: &Member| member.public.name == name && member.public.is_worker();
     let lives = |member: &Member| is_worker(member) && !member.public.is_in(MemberState::Lost);
@@ -90,9 +94,15 @@ pub fn keep_workers(members: &mut Vec<Member>, name: &str) {
     }
 }
 
-/// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the suggested command for a peer id.
-pub fn find(members: &[Member], wanted: &str, again: impl Fn(&str) -> String) -> anyhow::Result<String> {
-    let named = members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
+/// The peer id of the member with this name or id. If the name is ambiguous, `again` builds the
+/// suggested command for a peer id.
+pub fn find(
+    members: &[Member],
+    wanted: &str,
+    again: impl Fn(&str) -> String,
+) -> anyhow::Result<String> {
+    let named =
+        members.iter().filter(|member| member.peer == wanted || member.public.name == wanted);
     let named: Vec<&Member> = named.collect();
     match named.as_slice() {
         [member] => Ok(member.peer.clone()),

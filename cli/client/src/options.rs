@@ -1,4 +1,5 @@
-//! The options and helpers that all client commands share: the cluster's data folder, and JSON output.
+//! The options and helpers that all client commands share: the cluster's data folder, and JSON
+//! output.
 
 use crate::{Client, data_dir};
 use lote_api::wording;
@@ -21,12 +22,14 @@ pub fn client(common: &ClientOptions) -> anyhow::Result<Client> {
     Client::of(&common.data_dir)
 }
 
-/// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of earlier releases for a pipe.
+/// Chooses the wording of a line that scripts match: `plain` for a terminal, and the wording of
+/// earlier releases for a pipe.
 pub fn reworded<T>(plain: T, released: T) -> T {
     if is_for_a_person() { plain } else { released }
 }
 
-/// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier releases.
+/// Whether the output goes to a terminal. Text that goes to a pipe keeps the form of earlier
+/// releases.
 pub fn is_for_a_person() -> bool {
     std::io::stdout().is_terminal()
 }

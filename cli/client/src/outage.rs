@@ -11,7 +11,8 @@ pub const REPEAT_EVERY: Duration = Duration::from_millis(300);
 /// A command explains a wait that takes longer than this.
 pub const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
-/// Retries a request during a short outage of the cluster. Says once why it waits, if a coordinator gives a reason.
+/// Retries a request during a short outage of the cluster. Says once why it waits, if a coordinator
+/// gives a reason.
 pub async fn repeating<T, F: Future<Output = anyhow::Result<T>>>(
     request: impl Fn() -> F,
 ) -> anyhow::Result<T> {

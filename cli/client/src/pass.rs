@@ -1,7 +1,8 @@
-//! A pass is a user's sign-in credential, which gives access to a cluster without its `lote.env`. A pass comes from `lote login`, or from a
-//! worker on this machine (`lote_shared::pass`).
+//! A pass is a user's sign-in credential, which gives access to a cluster without its `lote.env`. A
+//! pass comes from `lote login`, or from a worker on this machine (`lote_shared::pass`).
 //!
-//! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can read.
+//! Both kinds list the coordinators' endpoints, and are stored in files that only their owner can
+//! read.
 
 use super::local_worker;
 use crate::private_file::write_private;
@@ -26,14 +27,15 @@ const PREFIX: &str = "lote-login.";
 pub const LOGIN_FILE: &str = "login.json";
 /// Prefix of the names of pass files.
 const PASS_FILE: &str = "pass-";
-/// Timeout for an answer. It is long, because a coordinator may have to wait for other coordinators.
+/// Timeout for an answer. It is long, because a coordinator may have to wait for other
+/// coordinators.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// A pass that expires within this time is renewed, so that it cannot expire during a request.
 const RENEW_MS: u64 = 30 * 60 * 1_000;
 
-const ANOTHER: &str =
-    "print another with `lote login --token` on a machine of the cluster, and run `lote login` here";
+const ANOTHER: &str = "print another with `lote login --token` on a machine of the cluster, and \
+                       run `lote login` here";
 
 /// Where a pass came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,8 +94,8 @@ impl Holder {
     fn renew(&self, pass: &mut Pass) -> anyhow::Result<()> {
         let Source::Machine(socket) = &self.source else {
             bail!(LoginEnded(format!(
-                "the cluster does not accept the login of {} any more: it has ended, or the machine that made it is no longer trusted; \
-                 {ANOTHER}",
+                "the cluster does not accept the login of {} any more: it has ended, or the \
+                 machine that made it is no longer trusted; {ANOTHER}",
                 pass.person
             )));
         };
@@ -147,7 +149,8 @@ pub fn take(pass: Pass) -> anyhow::Result<(Holder, Interfaces)> {
     Ok((Holder { source: Source::Login, pass: Mutex::new(pass) }, interfaces))
 }
 
-/// The sockets at which this machine's workers sign people in. Those of stopped workers count only if no worker runs.
+/// The sockets at which this machine's workers sign people in. Those of stopped workers count only
+/// if no worker runs.
 pub fn sockets(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> = entries
@@ -162,7 +165,8 @@ pub fn sockets(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn by_machine(socket: &Path) -> anyhow::Result<(Holder, Interfaces)> {
-    let holder = |pass| Holder { source: Source::Machine(socket.to_owned()), pass: Mutex::new(pass) };
+    let holder =
+        |pass| Holder { source: Source::Machine(socket.to_owned()), pass: Mutex::new(pass) };
     let kept = kept_file(socket).and_then(|file| read::<Pass>(&file).ok().flatten());
     if let Some(pass) = kept.filter(|pass| clock::wall().plus_ms(RENEW_MS) < pass.expires)
         && let Ok(interfaces) = answering(&pass)
@@ -195,8 +199,8 @@ fn answering(pass: &Pass) -> anyhow::Result<Interfaces> {
     let safe: Vec<&Interfaces> = safe_coordinators(pass).collect();
     ensure!(
         !safe.is_empty(),
-        "the coordinators answer by plain HTTP alone, where others could read your token on its way; they need HTTPS (`lote coordinator` \
-         without --insecure-http)"
+        "the coordinators answer by plain HTTP alone, where others could read your token on its \
+         way; they need HTTPS (`lote coordinator` without --insecure-http)"
     );
     let answers = |there: &&&Interfaces| connects(&there.batch);
     let found = safe.iter().find(answers).with_context(|| {
@@ -247,7 +251,8 @@ pub fn is_in(text: &str) -> bool {
 pub fn is_kept_in(folder: &Path) -> bool {
     let is_pass = |entry: fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Check the size too: users have large files with such names, for example the render pass `pass-01.exr`.
+        // Check the size too: users have large files with such names, for example the render pass
+        // `pass-01.exr`.
         let is_small = |file: fs::Metadata| file.is_file() && file.len() <= 2 * ANSWER_MAX as u64;
         (name == LOGIN_FILE || name.starts_with(PASS_FILE) && name.ends_with(".json"))
             && fs::metadata(entry.path()).is_ok_and(is_small)
@@ -257,12 +262,14 @@ pub fn is_kept_in(folder: &Path) -> bool {
 }
 
 pub fn from_text(text: &str) -> anyhow::Result<Pass> {
-    const WHAT: &str = "this is no login; `lote login --token` on a machine of the cluster prints one";
+    const WHAT: &str =
+        "this is no login; `lote login --token` on a machine of the cluster prints one";
     // Remove whitespace, because terminals and mail programs wrap long lines.
     let text: String = text.split_whitespace().collect();
     ensure!(text.len() <= ANSWER_MAX * 2, WHAT);
     let encoded = text.strip_prefix(PREFIX).context(WHAT)?;
-    let bytes = URL_SAFE_NO_PAD.decode(encoded).ok().context("the login is not whole; copy all of it")?;
+    let bytes =
+        URL_SAFE_NO_PAD.decode(encoded).ok().context("the login is not whole; copy all of it")?;
     serde_json::from_slice(&bytes).context("the login is not whole, or made by a newer build")
 }
 
@@ -275,8 +282,9 @@ pub fn login() -> anyhow::Result<Option<Pass>> {
 }
 
 pub fn set_login(pass: &Pass) -> anyhow::Result<PathBuf> {
-    let folder = config_folder()
-        .context("there is no folder to keep the login in: HOME is not set, or is another user's")?;
+    let folder = config_folder().context(
+        "there is no folder to keep the login in: HOME is not set, or is another user's",
+    )?;
     let file = folder.join(LOGIN_FILE);
     write(&file, pass)?;
     Ok(file)
@@ -284,7 +292,9 @@ pub fn set_login(pass: &Pass) -> anyhow::Result<PathBuf> {
 
 /// Deletes the saved login, and returns whether it existed.
 pub fn forget_login() -> anyhow::Result<bool> {
-    let Some(file) = config_folder().map(|folder| folder.join(LOGIN_FILE)) else { return Ok(false) };
+    let Some(file) = config_folder().map(|folder| folder.join(LOGIN_FILE)) else {
+        return Ok(false);
+    };
     match fs::remove_file(&file) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
@@ -297,11 +307,14 @@ fn config_folder() -> Option<PathBuf> {
     is_ours(&base).then(|| base.join("lote"))
 }
 
-/// The cache file for a pass from `socket`. It is in the session's runtime folder, if the machine has one.
+/// The cache file for a pass from `socket`. It is in the session's runtime folder, if the machine
+/// has one.
 fn kept_file(socket: &Path) -> Option<PathBuf> {
-    let runtime = named("XDG_RUNTIME_DIR").filter(|folder| is_ours(folder)).map(|folder| folder.join("lote"));
+    let runtime =
+        named("XDG_RUNTIME_DIR").filter(|folder| is_ours(folder)).map(|folder| folder.join("lote"));
     let worker = socket.file_name()?.to_str()?.strip_suffix(SOCKET_END)?;
-    let account = account().map_or_else(String::new, |account| format!("-{}", crate::part(&account)));
+    let account =
+        account().map_or_else(String::new, |account| format!("-{}", crate::part(&account)));
     Some(runtime.or_else(config_folder)?.join(format!("{PASS_FILE}{worker}{account}.json")))
 }
 
@@ -314,8 +327,8 @@ fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
 
-/// Whether this user owns the folder or, for a missing folder, its nearest existing ancestor. After `sudo` or `su`, environment variables
-/// may name another user's folders.
+/// Whether this user owns the folder or, for a missing folder, its nearest existing ancestor. After
+/// `sudo` or `su`, environment variables may name another user's folders.
 fn is_ours(folder: &Path) -> bool {
     let there = folder.ancestors().find_map(|folder| fs::metadata(folder).ok());
     there.is_some_and(|facts| facts.is_dir() && facts.uid() == rustix::process::geteuid().as_raw())
@@ -377,13 +390,22 @@ mod tests {
 
     #[test]
     fn tokens_travel_by_https_or_not_at_all() {
-        for safe in ["https://c1:11000", "http://127.0.0.1:1", "http://localhost:1", "http://[::1]:1"] {
+        for safe in
+            ["https://c1:11000", "http://127.0.0.1:1", "http://localhost:1", "http://[::1]:1"]
+        {
             assert!(is_safe(safe), "{safe}");
         }
-        for unsafe_url in ["http://10.0.0.1:11000", "http://localhost.example:1", "http://c1", "c1:1", ""] {
+        for unsafe_url in
+            ["http://10.0.0.1:11000", "http://localhost.example:1", "http://c1", "c1:1", ""]
+        {
             assert!(!is_safe(unsafe_url), "{unsafe_url}");
         }
-        assert!(answering(&pass("http://10.0.0.1:11000")).unwrap_err().to_string().contains("plain HTTP"));
+        assert!(
+            answering(&pass("http://10.0.0.1:11000"))
+                .unwrap_err()
+                .to_string()
+                .contains("plain HTTP")
+        );
     }
 
     #[test]

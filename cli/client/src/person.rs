@@ -1,5 +1,5 @@
-//! Runs tasks as their submitter. A worker on this machine vouches for the submitter: it confirms the user's identity in a voucher that is
-//! sent with the request.
+//! Runs tasks as their submitter. A worker on this machine vouches for the submitter: it confirms
+//! the user's identity in a voucher that is sent with the request.
 
 use crate::pass::Source;
 use crate::{Client, local_worker, members};
@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-/// Timeout for the worker's answer. It is long, because the worker looks up the user in the directory service.
+/// Timeout for the worker's answer. It is long, because the worker looks up the user in the
+/// directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 const VOUCHER_MAX: u64 = 1024 * 1024;
 
@@ -32,17 +33,20 @@ impl Person {
         found.is_ok_and(|person| person.is_some())
     }
 
-    /// The person who is signed in through this machine's worker, if that worker runs tasks as people.
+    /// The person who is signed in through this machine's worker, if that worker runs tasks as
+    /// people.
     pub fn signed_in(client: &Client) -> Option<Person> {
         let Source::Machine(of_passes) = &client.holder()?.source else { return None };
         let socket = PathBuf::from(of_passes.to_str()?.strip_suffix(SOCKET_END)?);
-        // A worker that is away will listen again. One that runs without listening has been given other task users.
+        // A worker that is away will listen again. One that runs without listening has been given
+        // other task users.
         let is_away = socket.exists() && !local_worker::is_listening(of_passes);
         (is_away || local_worker::is_listening(&socket)).then_some(Person { socket })
     }
 
-    /// Finds a worker that can confirm the user's identity. `None` if tasks already run as this user, or as isolated users. Fails if they
-    /// would run as another user, or if no worker can vouch.
+    /// Finds a worker that can confirm the user's identity. `None` if tasks already run as this
+    /// user, or as isolated users. Fails if they would run as another user, or if no worker can
+    /// vouch.
     pub async fn find(client: &Client) -> anyhow::Result<Option<Person>> {
         // A coordinator of an earlier build does not report this.
         let Ok(hosts) = members::hosts(client).await else { return Ok(None) };
@@ -70,10 +74,12 @@ impl Person {
             return Ok(Some(Person { socket }));
         }
         if !of_people.is_empty() && own >= Known::FIRST_USER {
-            let socket = of_people.iter().map(|peer| sockets.join(peer)).find(|socket| socket.exists());
+            let socket =
+                of_people.iter().map(|peer| sockets.join(peer)).find(|socket| socket.exists());
             let socket = socket.context(
-                "--here: tasks are to run as you, and no worker of this cluster is on this machine to vouch for you; \
-                 submit from one that has a worker, or send the files with `lote job submit --folder .`",
+                "--here: tasks are to run as you, and no worker of this cluster is on this \
+                 machine to vouch for you; submit from one that has a worker, or send the files \
+                 with `lote job submit --folder .`",
             )?;
             return Ok(Some(Person { socket }));
         }
@@ -86,14 +92,16 @@ impl Person {
             && let Some(name) = all.first()
         {
             bail!(
-                "--here: the workers of this cluster run tasks as {name}, not as you; leave it out and send what the task needs \
-                 (--file), or have a worker that is root run with --task-users people"
+                "--here: the workers of this cluster run tasks as {name}, not as you; leave it \
+                 out and send what the task needs (--file), or have a worker that is root run \
+                 with --task-users people"
             );
         }
         Ok(None)
     }
 
-    /// Wraps the request with a voucher: the local worker's confirmation that this person makes the request.
+    /// Wraps the request with a voucher: the local worker's confirmation that this person makes the
+    /// request.
     pub async fn vouched(&self, request: String) -> anyhow::Result<Value> {
         let voucher = tokio::time::timeout(ANSWER_WITHIN, self.voucher(request.as_bytes())).await;
         let voucher = voucher.context("the worker of this machine does not answer")??;
@@ -121,7 +129,8 @@ impl Person {
     }
 }
 
-/// Checks that a host runs all tasks as the user `own`. The error names the user that it uses instead.
+/// Checks that a host runs all tasks as the user `own`. The error names the user that it uses
+/// instead.
 fn user_of(host: &Host, own: u32) -> Result<(), String> {
     match host.user() {
         Some((id, _)) if id == own => Ok(()),
@@ -130,7 +139,8 @@ fn user_of(host: &Host, own: u32) -> Result<(), String> {
     }
 }
 
-/// Builds the body of a request. With `person`, adds a local worker's proof of that person's identity.
+/// Builds the body of a request. With `person`, adds a local worker's proof of that person's
+/// identity.
 pub async fn vouched_body(
     person: Option<&Person>,
     request: &impl serde::Serialize,
@@ -162,7 +172,9 @@ mod tests {
         let ann = host("a", "worker", Some("1001 ann"));
         let own = host("b", "own", None);
         assert_eq!(find(std::slice::from_ref(&ann), 1_001), Ok(false));
-        assert!(find(std::slice::from_ref(&ann), 1_002).unwrap_err().contains("as ann, not as you"));
+        assert!(
+            find(std::slice::from_ref(&ann), 1_002).unwrap_err().contains("as ann, not as you")
+        );
         assert_eq!(find(&[ann, own], 1_002), Ok(false));
         let people = host("c", "people", None);
         assert!(find(std::slice::from_ref(&people), 1_002).unwrap_err().contains("no worker"));

@@ -15,7 +15,8 @@ const FILE: &str = "personal.json";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PersonalQueue {
-    /// The name of its worker. It stays if the machine is renamed, because jobs and schedules may name it.
+    /// The name of its worker. It stays if the machine is renamed, because jobs and schedules may
+    /// name it.
     pub machine: String,
     /// Whether the owner's jobs have `--export-all` by default.
     pub exports_all: bool,
@@ -28,7 +29,8 @@ impl PersonalQueue {
             return Ok(None);
         }
         let file = data_dir.join(FILE);
-        serde_json::from_str(&text::read(&file)?).with_context(|| format!("{} is damaged", file.display()))
+        serde_json::from_str(&text::read(&file)?)
+            .with_context(|| format!("{} is damaged", file.display()))
     }
 
     pub fn write(&self, data_dir: &Path) -> anyhow::Result<()> {
@@ -40,17 +42,21 @@ pub fn is_personal(data_dir: &Path) -> bool {
     data_dir.join(FILE).exists()
 }
 
-/// Whether the folder holds this user's personal queue. Under `sudo`, `HOME` may lead to that of another user.
+/// Whether the folder holds this user's personal queue. Under `sudo`, `HOME` may lead to that of
+/// another user.
 pub fn is_own(data_dir: &Path) -> bool {
-    fs::metadata(data_dir.join(FILE)).is_ok_and(|facts| facts.uid() == rustix::process::geteuid().as_raw())
+    fs::metadata(data_dir.join(FILE))
+        .is_ok_and(|facts| facts.uid() == rustix::process::geteuid().as_raw())
 }
 
-/// The default data folder. It includes the machine's name, because machines may share home folders.
+/// The default data folder. It includes the machine's name, because machines may share home
+/// folders.
 pub fn folder() -> Option<PathBuf> {
     Some(data_dir::state_home()?.join(format!("lote/queue-{}", machine::name())))
 }
 
-/// Whether this user's jobs get all variables by default. That ends when `lote init` opens the cluster to other users.
+/// Whether this user's jobs get all variables by default. That ends when `lote init` opens the
+/// cluster to other users.
 pub fn exports_all(data_dir: &Path) -> anyhow::Result<bool> {
     if !is_own(data_dir) || data_dir::is_member(data_dir) {
         return Ok(false);
@@ -72,7 +78,8 @@ pub(crate) fn down_message(data_dir: &Path) -> Option<String> {
 /// Warns that an option passes a job's variables to `readers`.
 pub fn warn_of_variables(option: &str, readers: &str) {
     eprintln!(
-        "lote: warning: jobs of this queue carry all your variables, including passwords and tokens. With {option}, {readers} can read \
-         them; --no-export-all leaves them out of new jobs"
+        "lote: warning: jobs of this queue carry all your variables, including passwords and \
+         tokens. With {option}, {readers} can read them; --no-export-all leaves them out of new \
+         jobs"
     );
 }

@@ -14,12 +14,14 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     let temporary = path.with_extension("new");
     let write = || -> std::io::Result<()> {
-        // Delete any leftover temporary file, because it may belong to another user or be readable by others.
+        // Delete any leftover temporary file, because it may belong to another user or be readable
+        // by others.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(mode).open(&temporary)?;
+        let mut file =
+            OpenOptions::new().create_new(true).write(true).mode(mode).open(&temporary)?;
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;

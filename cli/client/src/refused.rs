@@ -1,4 +1,5 @@
-//! Turns the cluster's refusals into messages that name the job, pool or file and suggest a next step.
+//! Turns the cluster's refusals into messages that name the job, pool or file and suggest a next
+//! step.
 
 use super::{Method, message_of};
 use lote_api::errors::Code;
@@ -63,7 +64,8 @@ impl Refused {
         self.status == 429 || self.status >= 500
     }
 
-    /// Returns the path segment after `kind`, or else the id of the resource that the request tried to create.
+    /// Returns the path segment after `kind`, or else the id of the resource that the request tried
+    /// to create.
     fn name(&self, kind: &str) -> String {
         let path = self.path.split('?').next().unwrap_or_default();
         // Rewrite the path of a node action to the path of the node itself.
@@ -76,7 +78,8 @@ impl Refused {
         percent_decode_str(name).decode_utf8_lossy().into_owned()
     }
 
-    /// The cause in the user's terms. `None` for a fault of the service, where the operator needs to see the failed request.
+    /// The cause in the user's terms. `None` for a fault of the service, where the operator needs
+    /// to see the failed request.
     fn cause(&self) -> Option<String> {
         let detail = detail(&self.code, &self.message);
         if !detail.is_empty() {
@@ -89,28 +92,39 @@ impl Refused {
             "JobBeingDeleted" => format!("the job `{}` is still being deleted", name("jobs")),
             "JobCompleted" | "JobTerminating" => format!("the job `{}` has ended", name("jobs")),
             "JobScheduleNotFound" => format!("there is no schedule `{}`", name("jobschedules")),
-            "JobScheduleExists" => format!("there is a schedule `{}` already", name("jobschedules")),
+            "JobScheduleExists" => {
+                format!("there is a schedule `{}` already", name("jobschedules"))
+            }
             "JobScheduleCompleted" => format!("the schedule `{}` has ended", name("jobschedules")),
             "TaskNotFound" => format!("the job `{}` has no task `{}`", name("jobs"), name("tasks")),
             "PoolNotFound" => format!("there is no pool `{}`", name("pools")),
             "PoolExists" => format!("there is a pool `{}` already", name("pools")),
             "PoolBeingDeleted" => format!("the pool `{}` is still being deleted", name("pools")),
-            "NodeNotFound" => format!("the pool `{}` has no node `{}`", name("pools"), name("nodes")),
+            "NodeNotFound" => {
+                format!("the pool `{}` has no node `{}`", name("pools"), name("nodes"))
+            }
             "FileNotFound" => format!("there is no file `{}`", name("files")),
             "ApplicationNotFound" => format!("there is no application `{}`", name("applications")),
-            "ActiveJobAndScheduleQuotaReached" => "the account has as many active jobs as it may have".to_owned(),
-            "PoolQuotaReached" => format!("the account has {POOLS_MAX} pools, and may not have more"),
-            "AuthenticationFailed" => {
-                "the cluster does not accept the account's key, or the clocks here and there differ by minutes".to_owned()
+            "ActiveJobAndScheduleQuotaReached" => {
+                "the account has as many active jobs as it may have".to_owned()
             }
-            _ if self.status < 500 && !self.message.is_empty() => self.message.trim_end_matches('.').to_owned(),
+            "PoolQuotaReached" => {
+                format!("the account has {POOLS_MAX} pools, and may not have more")
+            }
+            "AuthenticationFailed" => "the cluster does not accept the account's key, or the \
+                                       clocks here and there differ by minutes"
+                .to_owned(),
+            _ if self.status < 500 && !self.message.is_empty() => {
+                self.message.trim_end_matches('.').to_owned()
+            }
             _ => return None,
         })
     }
 
     /// Suggests a next step, if there is one that any user can take.
     pub fn next(&self) -> Option<String> {
-        let inspected = self.path.strip_prefix("/lote/inspect/").and_then(|path| path.split('/').next());
+        let inspected =
+            self.path.strip_prefix("/lote/inspect/").and_then(|path| path.split('/').next());
         let code = match inspected {
             Some("jobs") => "JobNotFound",
             Some("tasks") => "TaskNotFound",
@@ -125,7 +139,8 @@ impl Refused {
         };
         Some(match code {
             "InvalidUri" if self.path.starts_with("/lote/") => {
-                "the cluster may be older than this command; `lote upgrade status` shows its builds".to_owned()
+                "the cluster may be older than this command; `lote upgrade status` shows its builds"
+                    .to_owned()
             }
             "JobNotFound" => "`lote job list` shows the jobs".to_owned(),
             "JobScheduleNotFound" => "`lote schedule list` shows the schedules".to_owned(),
@@ -134,23 +149,34 @@ impl Refused {
             "ApplicationNotFound" => "`lote app list` shows the applications".to_owned(),
             "TaskNotFound" => format!("`lote job tasks {}` shows its tasks", name("jobs", "JOB")),
             "NodeNotFound" => format!("`lote node list {}` shows its nodes", name("pools", "POOL")),
-            "FileNotFound" => "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned(),
-            "JobExists" => format!("choose another --id, or remove it with `lote job delete {}` if it is yours; --name need not be unique; `lote job submit --resume` runs only the commands that it lacks", name("jobs", "JOB")),
+            "FileNotFound" => {
+                "what a task writes to its working folder is in wd/, as in wd/result.txt".to_owned()
+            }
+            "JobExists" => format!(
+                "choose another --id, or remove it with `lote job delete {}` if it is yours; \
+                 --name need not be unique; `lote job submit --resume` runs only the commands \
+                 that it lacks",
+                name("jobs", "JOB")
+            ),
             "JobBeingDeleted" => "try again in a moment, or choose another --id".to_owned(),
             "PoolExists" => format!(
                 "choose another name, or change its size with `lote pool resize {} --nodes N`",
                 name("pools", "POOL")
             ),
-            "PoolBeingDeleted" => "try again when `lote pool list` does not show it any more".to_owned(),
-            "ActiveJobAndScheduleQuotaReached" => {
-                "one job can have many tasks: `--each FILE` makes one for each line, `--array 1-1000` for each number".to_owned()
+            "PoolBeingDeleted" => {
+                "try again when `lote pool list` does not show it any more".to_owned()
             }
-            "TaskFilesUnavailable" => {
-                "files of tasks are on their nodes: this one is gone or does not answer now (`lote node list POOL`); what is to \
-                 outlive its node is uploaded by the task"
-                    .to_owned()
+            "ActiveJobAndScheduleQuotaReached" => "one job can have many tasks: `--each FILE` \
+                                                   makes one for each line, `--array 1-1000` for \
+                                                   each number"
+                .to_owned(),
+            "TaskFilesUnavailable" => "files of tasks are on their nodes: this one is gone or \
+                                       does not answer now (`lote node list POOL`); what is to \
+                                       outlive its node is uploaded by the task"
+                .to_owned(),
+            "AuthenticationFailed" => {
+                "`lote.env` in the cluster's data folder has the key that counts".to_owned()
             }
-            "AuthenticationFailed" => "`lote.env` in the cluster's data folder has the key that counts".to_owned(),
             _ => return None,
         })
     }
@@ -161,7 +187,8 @@ pub fn text(error: &anyhow::Error) -> String {
     let Some(refused) = error.downcast_ref::<Refused>() else { return format!("{error:#}") };
     let cause = refused.to_string();
     let around = error.chain().map(ToString::to_string).take_while(|said| *said != cause);
-    let (options, doing): (Vec<String>, Vec<String>) = around.partition(|said| said.starts_with("--"));
+    let (options, doing): (Vec<String>, Vec<String>) =
+        around.partition(|said| said.starts_with("--"));
     let before: String = options.iter().map(|option| format!("{option}: ")).collect();
     let behind: String =
         doing.iter().filter(|_| refused.status != 404).map(|doing| format!("; {doing}")).collect();
@@ -207,27 +234,38 @@ mod tests {
                 "--array",
             ),
             (
-                refused(Method::POST, "/jobs", "a b", Code::InvalidPropertyValue, "id: `a b` contains ` `"),
+                refused(
+                    Method::POST,
+                    "/jobs",
+                    "a b",
+                    Code::InvalidPropertyValue,
+                    "id: `a b` contains ` `",
+                ),
                 "id: `a b` contains ` ` (InvalidPropertyValue)",
                 "",
             ),
             (
                 refused(Method::GET, "/jobs", "", Code::InternalError, ""),
-                "Server encountered an internal error. Please try again after some time. (GET /jobs: 500 InternalError)",
+                "Server encountered an internal error. Please try again after some time. (GET \
+                 /jobs: 500 InternalError)",
                 "",
             ),
         ] {
             assert!(refused.to_string().starts_with(cause), "{refused}");
             assert!(refused.next().unwrap_or_default().contains(next), "{:?}", refused.next());
         }
-        let missing = || anyhow::Error::new(refused(Method::GET, "/jobs/x", "", Code::JobNotFound, ""));
+        let missing =
+            || anyhow::Error::new(refused(Method::GET, "/jobs/x", "", Code::JobNotFound, ""));
         assert_eq!(text(&missing().context("looking")), "there is no job `x` (JobNotFound)");
         let busy = refused(Method::POST, "/jobs/x", "", Code::JobBeingTerminated, "");
         assert_eq!(
             text(&anyhow::Error::new(busy).context("ending the job")),
             "The specified job is being terminated (JobBeingTerminated); ending the job"
         );
-        assert_eq!(text(&missing().context("--after")), "--after: there is no job `x` (JobNotFound)");
+        assert_eq!(
+            text(&missing().context("--after")),
+            "--after: there is no job `x` (JobNotFound)"
+        );
         assert_eq!(text(&anyhow::anyhow!("a").context("b")), "b: a");
     }
 }

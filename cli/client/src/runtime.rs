@@ -10,7 +10,8 @@ pub fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(Builder::new_multi_thread().enable_all().thread_name("lote").build()?.block_on(work))
 }
 
-/// Runs a few requests on one thread, because starting more threads would take longer than the requests.
+/// Runs a few requests on one thread, because starting more threads would take longer than the
+/// requests.
 pub fn block_on_one<F: Future>(work: F) -> anyhow::Result<F::Output> {
     Ok(Builder::new_current_thread().enable_all().build()?.block_on(work))
 }

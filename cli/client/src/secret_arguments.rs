@@ -10,28 +10,32 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Re-executes this program with an option's value moved into the environment, because all users and tasks can read a process's arguments.
-/// The last `command_words` arguments are the task's command, which may have an option of the same name.
+/// Re-executes this program with an option's value moved into the environment, because all users
+/// and tasks can read a process's arguments. The last `command_words` arguments are the task's
+/// command, which may have an option of the same name.
 pub fn hide_argument(option: &str, variable: &str, command_words: usize) -> anyhow::Result<()> {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let (own, command) = arguments.split_at(arguments.len().saturating_sub(command_words));
     let Some((value, others)) = take_argument(own, option) else { return Ok(()) };
 
     let program = std::env::current_exe().context("looking for this program")?;
-    let error = Command::new(program).args(others.iter().skip(1)).args(command).env(variable, value).exec();
+    let error =
+        Command::new(program).args(others.iter().skip(1)).args(command).env(variable, value).exec();
     Err(error).with_context(|| format!("starting anew without {option} among the arguments"))
 }
 
 /// Prefix of the pipe descriptor that replaces a token.
 const PIPE: &str = "pipe:";
 
-/// Returns the join token that a member was started with. Tasks of the same user can read a process's original arguments and environment,
-/// so the process re-executes itself without the token and receives it through a pipe.
+/// Returns the join token that a member was started with. Tasks of the same user can read a
+/// process's original arguments and environment, so the process re-executes itself without the
+/// token and receives it through a pipe.
 pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
     let Some(given) = given else { return Ok(None) };
     if let Some(pipe) = given.strip_prefix(PIPE) {
         let number: u32 = pipe.parse().context("--join names no pipe")?;
-        let token = fs::read_to_string(format!("/proc/self/fd/{number}")).context("reading the token")?;
+        let token =
+            fs::read_to_string(format!("/proc/self/fd/{number}")).context("reading the token")?;
         return Ok(Some(token));
     }
     // Validate first, because an oversized token would fill the pipe and block.
@@ -47,7 +51,8 @@ pub fn take_token(given: Option<String>) -> anyhow::Result<Option<String>> {
     Err(error).context("starting anew without the token")
 }
 
-/// Splits an option's value from the other arguments. Words after `--` belong to the task's command.
+/// Splits an option's value from the other arguments. Words after `--` belong to the task's
+/// command.
 fn take_argument(arguments: &[OsString], option: &str) -> Option<(OsString, Vec<OsString>)> {
     let mut found = None;
     let mut others = Vec::new();

@@ -23,9 +23,11 @@ const SETTINGS: [&str; 9] = [
     "IDENTITY_HEADER",
 ];
 
-/// Whether a variable is a setting of `lote.env`, or contains the account's key (in base64) or a token.
+/// Whether a variable is a setting of `lote.env`, or contains the account's key (in base64) or a
+/// token.
 pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
-    let is_token = || Claim::parse(value).is_some() || Token::parse(value).is_ok() || pass::is_in(value);
+    let is_token =
+        || Claim::parse(value).is_some() || Token::parse(value).is_ok() || pass::is_in(value);
     name.starts_with("LOTE_")
         || SETTINGS.contains(&name)
         || is_authority_of_cluster(name, Path::new(value))
@@ -33,18 +35,21 @@ pub fn is_variable(name: &str, value: &str, key: &str) -> bool {
         || is_token()
 }
 
-/// Whether a variable names the cluster's CA file rather than the user's own CA list. The cluster's file is next to the cluster's keys, and
-/// exists only on this machine.
+/// Whether a variable names the cluster's CA file rather than the user's own CA list. The cluster's
+/// file is next to the cluster's keys, and exists only on this machine.
 fn is_authority_of_cluster(name: &str, file: &Path) -> bool {
     let is_list = trust::variables(file).iter().any(|(variable, _)| *variable == name);
     is_list && (!file.exists() || file.parent().is_some_and(|folder| key_file(folder).is_some()))
 }
 
-/// Finds a file that shows that the folder holds keys: a member's data, a backup, a person's logins, or an account's settings.
+/// Finds a file that shows that the folder holds keys: a member's data, a backup, a person's
+/// logins, or an account's settings.
 fn key_file(folder: &Path) -> Option<&'static str> {
     let is_account = || match fs::read(folder.join(ACCOUNT_FILE)) {
         // Check the content, because users may have unrelated files with this name.
-        Ok(bytes) => serde_json::from_slice(&bytes).is_ok_and(|account: Account| account.key_bytes().is_ok()),
+        Ok(bytes) => {
+            serde_json::from_slice(&bytes).is_ok_and(|account: Account| account.key_bytes().is_ok())
+        }
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied,
     };
     if is_account() {
@@ -59,12 +64,13 @@ fn key_file(folder: &Path) -> Option<&'static str> {
     folder.join(ENV_FILE).exists().then_some(ENV_FILE)
 }
 
-/// Refuses to send a folder of keys. A folder whose only such file is `lote.env` counts as a project. `remedy` explains how to send single
-/// files.
+/// Refuses to send a folder of keys. A folder whose only such file is `lote.env` counts as a
+/// project. `remedy` explains how to send single files.
 pub fn check_folder(folder: &Path, remedy: &str) -> anyhow::Result<()> {
     ensure!(
         key_file(folder).is_none_or(|file| file == ENV_FILE),
-        "{} is the data folder of a cluster, a backup or a folder of logins, and has its keys; {remedy}",
+        "{} is the data folder of a cluster, a backup or a folder of logins, and has its keys; \
+         {remedy}",
         folder.display()
     );
     Ok(())

@@ -44,11 +44,17 @@ pub enum Received {
 
 impl Client {
     pub async fn socket(&self, path: &str) -> anyhow::Result<(Sender, Receiver)> {
-        let call = |there: Interfaces| async move { in_time(&there, self.open_socket(&there, path)).await };
+        let call = |there: Interfaces| async move {
+            in_time(&there, self.open_socket(&there, path)).await
+        };
         self.renewing(|| self.coordinators.call(Repeat::Safe, call)).await
     }
 
-    async fn open_socket(&self, there: &Interfaces, path: &str) -> anyhow::Result<(Sender, Receiver)> {
+    async fn open_socket(
+        &self,
+        there: &Interfaces,
+        path: &str,
+    ) -> anyhow::Result<(Sender, Receiver)> {
         let key = STANDARD.encode(rand::random::<[u8; 16]>());
         let request = self
             .request(there, &Method::GET, path, None, None)
@@ -61,7 +67,8 @@ impl Client {
             check(Method::GET, path, response).await?;
             bail!("{} does not open a WebSocket", there.batch);
         }
-        let accepted = response.headers().get("sec-websocket-accept").map(|accepted| accepted.as_bytes());
+        let accepted =
+            response.headers().get("sec-websocket-accept").map(|accepted| accepted.as_bytes());
         ensure!(
             accepted == Some(&ws::hash_key(key.as_bytes())[..]),
             "what answers at {} is no WebSocket",
@@ -82,7 +89,8 @@ impl Client {
 }
 
 impl Receiver {
-    /// Like [`Receiver::next`], but gives up on a frozen coordinator within seconds, so that the caller can fail over.
+    /// Like [`Receiver::next`], but gives up on a frozen coordinator within seconds, so that the
+    /// caller can fail over.
     pub async fn next_or_leave(&mut self) -> anyhow::Result<Received> {
         let coordinators = Arc::clone(&self.coordinators);
         let from = self.from.clone();
@@ -93,15 +101,20 @@ impl Receiver {
     /// Waits for the next message; an error means that the connection is lost.
     pub async fn next(&mut self) -> anyhow::Result<Received> {
         loop {
-            let frame = timeout(SILENT_MAX, self.frames.next()).await.context("the cluster says nothing")?;
-            let Some(frame) = self.fragments.join(frame.context("the connection was closed")??) else {
+            let frame = timeout(SILENT_MAX, self.frames.next())
+                .await
+                .context("the cluster says nothing")?;
+            let Some(frame) = self.fragments.join(frame.context("the connection was closed")??)
+            else {
                 continue;
             };
             match frame {
                 Frame::Binary(bytes) => return Ok(Received::Bytes(bytes)),
                 Frame::Text(text) => return Ok(Received::Text(text)),
                 Frame::Ping(_) | Frame::Pong(_) => {}
-                Frame::Close(Some(reason)) if reason.code == CloseCode::Normal => return Ok(Received::End),
+                Frame::Close(Some(reason)) if reason.code == CloseCode::Normal => {
+                    return Ok(Received::End);
+                }
                 Frame::Close(_) | Frame::Continuation(_) => bail!("the connection was closed"),
             }
         }

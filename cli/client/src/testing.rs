@@ -11,7 +11,8 @@ pub fn client_of(listener: &TcpListener) -> anyhow::Result<Client> {
 /// A client of the coordinators with these endpoints.
 pub fn client_of_all(endpoints: &[&str]) -> anyhow::Result<Client> {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let others: Vec<String> = endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
+    let others: Vec<String> =
+        endpoints[1..].iter().map(|other| format!("{other},{other}")).collect();
     let env = [
         ("AZURE_BATCH_ENDPOINT", endpoints[0]),
         ("AZURE_STORAGE_BLOB_ENDPOINT", endpoints[0]),

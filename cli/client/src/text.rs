@@ -45,7 +45,9 @@ fn unicode(bytes: &[u8]) -> anyhow::Result<String> {
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes)?,
         _ => {
             let plain = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            std::str::from_utf8(plain).context("its text is not in UTF-8; save it as that")?.to_owned()
+            std::str::from_utf8(plain)
+                .context("its text is not in UTF-8; save it as that")?
+                .to_owned()
         }
     };
     ensure!(!text.contains('\0'), "it is no text, or UTF-16 without a mark; save it as UTF-8");
@@ -57,18 +59,26 @@ pub fn of_script(bytes: Vec<u8>) -> Vec<u8> {
     let lines = || bytes.split(|byte| *byte == b'\n');
     match unicode(&bytes) {
         Ok(text) => with_unix_line_ends(&text).into_bytes(),
-        Err(_) if bytes.starts_with(b"#!") && lines().next().is_some_and(|first| first.ends_with(b"\r")) => {
-            lines().map(|line| line.strip_suffix(b"\r").unwrap_or(line)).collect::<Vec<_>>().join(&b'\n')
+        Err(_)
+            if bytes.starts_with(b"#!")
+                && lines().next().is_some_and(|first| first.ends_with(b"\r")) =>
+        {
+            lines()
+                .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
+                .collect::<Vec<_>>()
+                .join(&b'\n')
         }
         Err(_) => bytes,
     }
 }
 
-/// Converts a script's line ends. Where line feeds end the lines, a lone carriage return is the user's text, such as an argument of `tr`.
+/// Converts a script's line ends. Where line feeds end the lines, a lone carriage return is the
+/// user's text, such as an argument of `tr`.
 fn with_unix_line_ends(script: &str) -> String {
     let script = script.replace("\r\n", "\n");
-    let returns_end_lines =
-        script.split_once('\n').is_none_or(|(first, _)| first.starts_with('#') && first.contains('\r'));
+    let returns_end_lines = script
+        .split_once('\n')
+        .is_none_or(|(first, _)| first.starts_with('#') && first.contains('\r'));
     if returns_end_lines { script.replace('\r', "\n") } else { script }
 }
 
@@ -112,10 +122,12 @@ mod tests {
 
     #[test]
     fn text_is_read_however_it_was_saved() {
-        let wide =
-            |unit: fn(u16) -> [u8; 2]| "\u{feff}é\r\nb".encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        for saved in ["é\nb".into(), "\u{feff}é\rb".into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)]
-            as [Vec<u8>; 4]
+        let wide = |unit: fn(u16) -> [u8; 2]| {
+            "\u{feff}é\r\nb".encode_utf16().flat_map(unit).collect::<Vec<u8>>()
+        };
+        for saved in
+            ["é\nb".into(), "\u{feff}é\rb".into(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)]
+                as [Vec<u8>; 4]
         {
             assert_eq!(decoded(&saved).unwrap(), "é\nb", "{saved:?}");
         }

@@ -14,7 +14,8 @@ use std::process::ExitCode;
 
 /// Size limit of one Put Blob request.
 const ZIP_MAX: u64 = 5_000 * 1024 * 1024;
-/// The signatures with which a zip file can start: that of an entry, or that of the end record in an empty zip.
+/// The signatures with which a zip file can start: that of an entry, or that of the end record in
+/// an empty zip.
 const ZIP_STARTS: [&[u8]; 2] = [b"PK\x03\x04", b"PK\x05\x06"];
 
 #[derive(Debug, clap::Subcommand)]
@@ -96,7 +97,8 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
             App::Package(Package::Delete { name, version, common }) => {
                 let client = client(&common)?;
                 let container = container_of(&client, &name, &version).await?;
-                let deleted = client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
+                let deleted =
+                    client.delete(&format!("/lote/applications/{name}/versions/{version}")).await;
                 missing_version(&client, &name, Some(&version), deleted).await?;
                 client.delete_blob(&container, &blob_name(&name, &version)).await?;
                 let package = PackageReference { application: name, version: Some(version) };
@@ -119,18 +121,27 @@ pub fn main(command: App) -> anyhow::Result<ExitCode> {
                 let client = client(&common)?;
                 let changed = client.post(&format!("/lote/applications/{name}"), &body).await;
                 missing_version(&client, &name, default_version.as_ref(), changed).await?;
-                say(common.output, &json!({ "changed": name.to_string() }), &format!("{name} is changed"))?;
+                say(
+                    common.output,
+                    &json!({ "changed": name.to_string() }),
+                    &format!("{name} is changed"),
+                )?;
             }
             App::Delete { name, common } => {
                 client(&common)?.delete(&format!("/lote/applications/{name}")).await?;
-                say(common.output, &json!({ "deleted": name.to_string() }), &format!("{name} is deleted"))?;
+                say(
+                    common.output,
+                    &json!({ "deleted": name.to_string() }),
+                    &format!("{name} is deleted"),
+                )?;
             }
         }
         Ok(ExitCode::SUCCESS)
     })?
 }
 
-/// Clarifies the error, because the cluster reports a missing version and a missing application in the same way.
+/// Clarifies the error, because the cluster reports a missing version and a missing application in
+/// the same way.
 async fn missing_version<T>(
     client: &Client,
     name: &ApplicationId,
@@ -157,20 +168,31 @@ async fn upload(
 ) -> anyhow::Result<()> {
     let at = || format!("reading {}", zip.display());
     let length = std::fs::metadata(zip).with_context(at)?.len();
-    ensure!(length <= ZIP_MAX, "{} has {length} bytes; a package may have {ZIP_MAX}", zip.display());
+    ensure!(
+        length <= ZIP_MAX,
+        "{} has {length} bytes; a package may have {ZIP_MAX}",
+        zip.display()
+    );
     let mut start = [0; 4];
     let mut file = std::fs::File::open(zip).with_context(at)?;
-    let is_zip = std::io::Read::read_exact(&mut file, &mut start).is_ok() && ZIP_STARTS.contains(&&start[..]);
-    ensure!(is_zip, "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`", zip.display());
-    lote_shared::package_zip::check(zip)
-        .with_context(|| format!("no node could unpack {}; make it with `zip -r`", zip.display()))?;
+    let is_zip = std::io::Read::read_exact(&mut file, &mut start).is_ok()
+        && ZIP_STARTS.contains(&&start[..]);
+    ensure!(
+        is_zip,
+        "{} is no zip; a package is one, e.g. made with `zip -r app.zip bin lib`",
+        zip.display()
+    );
+    lote_shared::package_zip::check(zip).with_context(|| {
+        format!("no node could unpack {}; make it with `zip -r`", zip.display())
+    })?;
     let known: ApplicationList = client.fetch("/lote/applications").await?;
     let container = known.container.as_deref().unwrap_or(APPLICATIONS);
     client.ensure_container(container).await?;
     client.put_blob_file(container, &blob_name(name, version), zip, length).await
 }
 
-/// The container that holds a package's zip. It is looked up because each person has separate containers.
+/// The container that holds a package's zip. It is looked up because each person has separate
+/// containers.
 async fn container_of(
     client: &Client,
     name: &ApplicationId,
@@ -178,7 +200,8 @@ async fn container_of(
 ) -> anyhow::Result<String> {
     let known: ApplicationList = client.fetch("/lote/applications").await?;
     let named = known.applications.into_iter().filter(|known| known.id == name.as_str());
-    let package = named.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
+    let package =
+        named.flat_map(|known| known.packages).find(|known| known.version == version.as_str());
     Ok(package.and_then(|package| package.container).unwrap_or_else(|| APPLICATIONS.to_owned()))
 }
 
@@ -211,7 +234,9 @@ mod tests {
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(lines.len(), 3, "{text}");
         assert!(
-            lines[1].starts_with("blender") && lines[1].ends_with("noon") && !lines[1].contains("default")
+            lines[1].starts_with("blender")
+                && lines[1].ends_with("noon")
+                && !lines[1].contains("default")
         );
         assert!(lines[2].contains("2.8") && lines[2].contains("default"));
     }

@@ -27,35 +27,41 @@ pub struct Arguments {
 pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async {
         let client = client(&arguments.common)?;
-        let made = client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
+        let made =
+            client.post("/lote/console", &json!({ "readOnly": arguments.read_only })).await?;
         let made: ConsoleLink = serde_json::from_slice(&made)?;
         let link = one_line(&made.link);
         say(arguments.common.output, &json!(made), &link)?;
-        let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
+        let has_desktop =
+            ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
         if !arguments.print && has_desktop {
-            // Ignore a failure: the printed link still works if there is no browser, or the browser may not read the redirect file.
+            // Ignore a failure: the printed link still works if there is no browser, or the browser
+            // may not read the redirect file.
             let _ = open(&link);
         }
         Ok(ExitCode::SUCCESS)
     })?
 }
 
-/// Opens the link through a redirect file. Other users can read a program's arguments, and could use the link first.
+/// Opens the link through a redirect file. Other users can read a program's arguments, and could
+/// use the link first.
 fn open(link: &str) -> anyhow::Result<()> {
-    let folder = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
+    let folder =
+        std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
     let file = leading_to(link, &folder.unwrap_or_else(std::env::temp_dir))?;
     Command::new(OPENER).arg(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     Ok(())
 }
 
-/// Writes the redirect file. Each user has one such file, which is overwritten; its link works only once.
+/// Writes the redirect file. Each user has one such file, which is overwritten; its link works only
+/// once.
 fn leading_to(link: &str, folder: &Path) -> anyhow::Result<PathBuf> {
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     let link = link.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;");
     writeln!(
         file,
-        "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" content=\"0;url={link}\">\
-         <a href=\"{link}\">To the console</a>"
+        "<!DOCTYPE html><meta charset=\"utf-8\"><title>Lote</title><meta http-equiv=\"refresh\" \
+         content=\"0;url={link}\"><a href=\"{link}\">To the console</a>"
     )?;
     let path = folder.join(format!("lote-console-{}.html", rustix::process::getuid().as_raw()));
     file.persist(&path).with_context(|| format!("writing {}", path.display()))?;

@@ -1,4 +1,5 @@
-//! `lote job`: submits a command as the tasks of a job, once or for each number of a range, and shows a job's progress.
+//! `lote job`: submits a command as the tasks of a job, once or for each number of a range, and
+//! shows a job's progress.
 
 pub mod cat;
 pub mod list;
@@ -110,7 +111,8 @@ pub enum Job {
     Delete(several::Jobs),
     /// Start no more tasks of these jobs until `lote job release`; running tasks continue.
     Hold(several::Jobs),
-    /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its begin time.
+    /// Lift the hold of jobs; a job that is not held starts without waiting for other jobs or its
+    /// begin time.
     Release(several::Release),
 }
 
@@ -175,7 +177,11 @@ async fn files_of(common: &ClientOptions, job: &str, task: &str) -> anyhow::Resu
     let files: Vec<Value> = found.into_iter().filter(|file| file["isDirectory"] != true).collect();
     let row = |file: &Value| {
         let properties = &file["properties"];
-        vec![cell(&file["name"]), cell(&properties["contentLength"]), times::ago(&properties["lastModified"])]
+        vec![
+            cell(&file["name"]),
+            cell(&properties["contentLength"]),
+            times::ago(&properties["lastModified"]),
+        ]
     };
     let columns = [Column::Name("FILE"), Column::Number("BYTES"), Column::Words("CHANGED")];
     output::list(common.output, "files", &files, &columns, row)

@@ -21,7 +21,8 @@ use std::process::{Command, ExitCode};
 
 #[derive(Debug, clap::Args)]
 pub struct Login {
-    /// Print a login for use on another machine. Run this on a trusted machine of the cluster (`lote host trust`)
+    /// Print a login for use on another machine. Run this on a trusted machine of the cluster
+    /// (`lote host trust`)
     #[arg(long)]
     token: bool,
     /// Print the login for this user instead; for operators
@@ -36,7 +37,8 @@ pub struct Login {
 
 #[derive(Debug, clap::Args)]
 pub struct Logout {
-    /// End all logins that you printed for other machines, e.g. after a laptop was lost. It works where `lote login --token` does
+    /// End all logins that you printed for other machines, e.g. after a laptop was lost. It works
+    /// where `lote login --token` does
     #[arg(long)]
     everywhere: bool,
     #[command(flatten)]
@@ -62,7 +64,8 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
     let told = json!({ "person": pass.person, "login": text, "expires": pass.expires.to_string() });
     output::say(common.output, &told, &text)?;
     eprintln!(
-        "lote: run `lote login` on the other machine and paste this line. Anyone who has it can use the cluster as {} until {}",
+        "lote: run `lote login` on the other machine and paste this line. Anyone who has it can \
+         use the cluster as {} until {}",
         pass.person, pass.expires
     );
     Ok(ExitCode::SUCCESS)
@@ -72,7 +75,8 @@ pub fn login(login: Login) -> anyhow::Result<ExitCode> {
 fn take(common: &ClientOptions) -> anyhow::Result<ExitCode> {
     let text = if std::io::stdin().is_terminal() {
         eprintln!(
-            "Paste the line that `lote login --token` printed on a machine of the cluster, and press Enter:"
+            "Paste the line that `lote login --token` printed on a machine of the cluster, and \
+             press Enter:"
         );
         without_echo(|| {
             let mut line = String::new();
@@ -120,31 +124,44 @@ fn at_machine<T: DeserializeOwned>(wish: &Wish) -> anyhow::Result<T> {
     match refused {
         Some(error) => Err(error),
         None => bail!(
-            "no worker that runs as root is on this machine to vouch for you; do this on a machine of the cluster, or ask an operator for \
-             `lote login --token --person YOU`"
+            "no worker that runs as root is on this machine to vouch for you; do this on a \
+             machine of the cluster, or ask an operator for `lote login --token --person YOU`"
         ),
     }
 }
 
 async fn of_operator(common: &ClientOptions, person: &str, seconds: u64) -> anyhow::Result<Pass> {
-    let found = Command::new("getent").args(["passwd", "--", person]).output().context("running getent")?;
+    let found =
+        Command::new("getent").args(["passwd", "--", person]).output().context("running getent")?;
     let line = String::from_utf8_lossy(&found.stdout).into_owned();
     let user = line.split(':').nth(2).and_then(|id| id.parse::<u32>().ok()).with_context(|| {
-        format!("this machine knows no user `{person}` (`getent passwd {person}`); run it where that user is known")
+        format!(
+            "this machine knows no user `{person}` (`getent passwd {person}`); run it where that \
+             user is known"
+        )
     })?;
-    let wanted = json!({ "person": person, "user": user, "account": pass::account(), "seconds": seconds });
+    let wanted =
+        json!({ "person": person, "user": user, "account": pass::account(), "seconds": seconds });
     Ok(serde_json::from_slice(&client(common)?.post("/lote/logins", &wanted).await?)?)
 }
 
 pub fn logout(logout: &Logout) -> anyhow::Result<ExitCode> {
     let is_forgotten = pass::forget_login()?;
-    let ended = if logout.everywhere { Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended) } else { None };
+    let ended = if logout.everywhere {
+        Some(at_machine::<EndedLogins>(&Wish::Logout)?.ended)
+    } else {
+        None
+    };
     let text = match (ended, is_forgotten) {
         (Some(ended), _) => format!("{ended} logins of yours for other machines have ended"),
         (None, true) => "the login is forgotten here".to_owned(),
         (None, false) => "there was no login here".to_owned(),
     };
-    output::say(logout.common.output, &json!({ "forgotten": is_forgotten, "ended": ended }), &text)?;
+    output::say(
+        logout.common.output,
+        &json!({ "forgotten": is_forgotten, "ended": ended }),
+        &text,
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -160,9 +177,10 @@ pub fn whoami(whoami: &Whoami) -> anyhow::Result<ExitCode> {
             told["expires"] = expires.to_string().into();
             ("login", format!("`lote login`, until {expires}"))
         }
-        Some((_, Source::Machine(_))) => {
-            ("machine", reworded("your Unix login on this machine", "the word of this machine").to_owned())
-        }
+        Some((_, Source::Machine(_))) => (
+            "machine",
+            reworded("your Unix login on this machine", "the word of this machine").to_owned(),
+        ),
     };
     (told["by"], told["endpoint"]) = (by.into(), at.clone().into());
     let account = one_line(&caller.account);

@@ -27,14 +27,16 @@ const SIZE: &str = "standard_a1_v2";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Pool {
-    /// Create a pool of nodes. A node is a part of a worker's machine. With `lote up`, the default is one node with a slot for each core.
+    /// Create a pool of nodes. A node is a part of a worker's machine. With `lote up`, the default
+    /// is one node with a slot for each core.
     Create(Create),
     /// List the pools with their numbers of nodes.
     List {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Change a pool's rules: whether it is the default, time limits, default memory. Without options it shows them.
+    /// Change a pool's rules: whether it is the default, time limits, default memory. Without
+    /// options it shows them.
     Set(rules::Set),
     /// Change the number of nodes of a pool; replaces a resize that is under way.
     Resize {
@@ -51,7 +53,8 @@ pub enum Pool {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Delete a pool, its nodes and their task files. Its jobs stay and wait for a new pool with the same name.
+    /// Delete a pool, its nodes and their task files. Its jobs stay and wait for a new pool with
+    /// the same name.
     Delete {
         /// Id of the pool
         pool: String,
@@ -81,7 +84,8 @@ impl Nodes {
 
     /// Adds the node counts to a request. An omitted count stays unchanged, or is 0 in a new pool.
     fn ask(self, body: &mut Value) {
-        let targets = [("targetDedicatedNodes", self.nodes), ("targetLowPriorityNodes", self.low_priority)];
+        let targets =
+            [("targetDedicatedNodes", self.nodes), ("targetLowPriorityNodes", self.low_priority)];
         for (name, nodes) in targets.into_iter().filter_map(|(name, nodes)| Some((name, nodes?))) {
             body[name] = nodes.into();
         }
@@ -94,22 +98,24 @@ pub struct Create {
     pool: String,
     #[command(flatten)]
     nodes: Nodes,
-    /// One node on each machine, with all of its cores, memory and GPUs, as machines come and go. It takes no room from other pools
+    /// One node on each machine, with all of its cores, memory and GPUs, as machines come and go.
+    /// It takes no room from other pools
     #[arg(long, conflicts_with_all = ["nodes", "low_priority", "size", "cores", "slots"])]
     machines: bool,
-    /// Size of a node by its Azure name: standard_a1_v2 has 1 core and 2 GiB, standard_d4s_v3 has 4 and 16 [default:
-    /// standard_a1_v2]
+    /// Size of a node by its Azure name: standard_a1_v2 has 1 core and 2 GiB, standard_d4s_v3 has 4
+    /// and 16 [default: standard_a1_v2]
     #[arg(long)]
     size: Option<String>,
-    /// Cores of each node. With `lote up` the machine must really have them, unlike the cores of a --size
+    /// Cores of each node. With `lote up` the machine must really have them, unlike the cores of a
+    /// --size
     #[arg(long, value_name = "N", conflicts_with = "size", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     cores: Option<u32>,
-    /// Task slots of each node, at most four for each core [default: 1; with --cores, one for each; without --nodes, one for
-    /// each core of the machine]
+    /// Task slots of each node, at most four for each core [default: 1; with --cores, one for each;
+    /// without --nodes, one for each core of the machine]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     slots: Option<u16>,
-    /// For multi-node jobs on nodes of one size; a pool of --machines takes such jobs too. Nodes have one slot, and share
-    /// machines where they fit
+    /// For multi-node jobs on nodes of one size; a pool of --machines takes such jobs too. Nodes
+    /// have one slot, and share machines where they fit
     #[arg(long, visible_alias = "wide", conflicts_with_all = ["machines", "slots"])]
     multi_node: bool,
     /// Let the users of a shared cluster run container images here (`lote run --image`)
@@ -118,7 +124,8 @@ pub struct Create {
     /// Start task: a line of shell that each node runs before it accepts tasks
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
-    /// Run jobs of this pool in the folder they are submitted from, as `lote job submit --here` does
+    /// Run jobs of this pool in the folder they are submitted from, as `lote job submit --here`
+    /// does
     #[arg(long)]
     here: bool,
     /// Storage containers that tasks may use without a key or signed URL: NAME, or NAME:read
@@ -155,7 +162,11 @@ pub fn main(command: Pool) -> anyhow::Result<ExitCode> {
                     deleted => drop(deleted?),
                 }
                 let state = lote_client::options::reworded("being deleted", "given up");
-                say(common.output, &json!({ "deleting": pool }), &format!("pool {pool} is {state}"))?;
+                say(
+                    common.output,
+                    &json!({ "deleting": pool }),
+                    &format!("pool {pool} is {state}"),
+                )?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -173,10 +184,14 @@ async fn resize(client: &Client, pool: &str, body: &Value) -> anyhow::Result<()>
         let _ = client.post(&format!("/pools/{}/stopresize", part(pool)), &json!({})).await;
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    bail!("the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it waits for")
+    bail!(
+        "the pool `{pool}` is still being resized; `lote inspect pool {pool}` shows what it waits \
+         for"
+    )
 }
 
-/// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so that cloud sizes fit.
+/// Checks `--cores` against this machine's real cores, because `lote up` offers more than exist so
+/// that cloud sizes fit.
 fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     let Some(cores) = named_cores(size).map(u64::from) else { return Ok(()) };
     let fitting = match cores_here / cores {
@@ -185,8 +200,9 @@ fn have_cores(size: &str, nodes: u64, cores_here: u64) -> anyhow::Result<()> {
     };
     ensure!(
         cores * nodes <= cores_here,
-        "{nodes} node(s) with {cores} core(s) each need {} cores, and this machine has {cores_here}: try {fitting}, or a cloud's \
-         --size such as {SIZE}, whose cores need not exist",
+        "{nodes} node(s) with {cores} core(s) each need {} cores, and this machine has \
+         {cores_here}: try {fitting}, or a cloud's --size such as {SIZE}, whose cores need not \
+         exist",
         cores * nodes
     );
     Ok(())
@@ -230,7 +246,8 @@ async fn create(create: &Create) -> anyhow::Result<()> {
         pool["enableInterNodeCommunication"] = json!(true);
     }
     if create.allow_images {
-        pool["virtualMachineConfiguration"]["containerConfiguration"] = json!({ "type": "dockerCompatible" });
+        pool["virtualMachineConfiguration"]["containerConfiguration"] =
+            json!({ "type": "dockerCompatible" });
     }
     create.nodes.ask(&mut pool);
     let cores = cores_here();
@@ -241,17 +258,20 @@ async fn create(create: &Create) -> anyhow::Result<()> {
     let all = slots * pool["targetDedicatedNodes"].as_u64().unwrap_or(0);
     if is_up && create.size.is_none() && all > 4 * cores {
         eprintln!(
-            "lote: {all} tasks will share the {cores} cores of this machine; without --nodes it is one for each core"
+            "lote: {all} tasks will share the {cores} cores of this machine; without --nodes it \
+             is one for each core"
         );
     }
     if let Some(command) = &create.start {
         pool["startTask"] = azure_pool::start_task(command);
     }
     let here = create.here.then(|| (HERE, "true".to_owned()));
-    let containers = (!create.containers.is_empty()).then(|| (CONTAINERS, create.containers.join(",")));
+    let containers =
+        (!create.containers.is_empty()).then(|| (CONTAINERS, create.containers.join(",")));
     let shares = (!create.machines).then(|| (GIVES_WAY, "true".to_owned()));
     let metadata = here.into_iter().chain(containers).chain(shares);
-    pool["metadata"] = metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
+    pool["metadata"] =
+        metadata.map(|(name, value)| json!({ "name": name, "value": value })).collect();
     let client = client(&create.common)?;
     client.post("/pools", &pool).await?;
     settle(&client, &create.pool, create.wait, create.common.output).await
@@ -272,7 +292,10 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         let wanted = sum("target");
         if !waits {
             let text = if found["vmSize"] == WHOLE_MACHINE {
-                format!("pool {pool} gets a node on each machine; `lote pool list` shows how many it has")
+                format!(
+                    "pool {pool} gets a node on each machine; `lote pool list` shows how many it \
+                     has"
+                )
             } else {
                 format!("pool {pool} gets {wanted} node(s); `lote pool list` shows how many it has")
             };
@@ -291,19 +314,26 @@ async fn settle(client: &Client, pool: &str, waits: bool, output: Output) -> any
         bar.set_length(wanted);
         bar.set_position(has);
         if still == SAY_WHY_AFTER && awaits_machines {
-            bar.suspend(|| eprintln!("lote: no worker has joined yet; `lote token create` lets one join"));
+            bar.suspend(|| {
+                eprintln!("lote: no worker has joined yet; `lote token create` lets one join")
+            });
         }
         if still == SAY_WHY_AFTER && has < wanted {
             bar.suspend(|| {
                 eprintln!(
-                    "lote: {has} of {wanted} nodes; no worker has room for another one yet (`lote status` shows them)"
+                    "lote: {has} of {wanted} nodes; no worker has room for another one yet (`lote \
+                     status` shows them)"
                 );
             });
         }
         tokio::time::sleep(LOOK_EVERY).await;
     };
     be_ready(client, pool).await?;
-    say(output, &json!({ "pool": pool, "nodes": wanted }), &format!("pool {pool} has {wanted} node(s)"))
+    say(
+        output,
+        &json!({ "pool": pool, "nodes": wanted }),
+        &format!("pool {pool} has {wanted} node(s)"),
+    )
 }
 
 /// Waits until every node accepts tasks, or reports which node cannot and why.
@@ -316,7 +346,8 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
             let info = &node["startTaskInfo"];
             let error = &node["errors"][0]["code"];
             let why = if error.is_null() { &info["failureInfo"]["code"] } else { error };
-            let next = format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
+            let next =
+                format!("`lote node cat {pool} {id}` shows what its start task wrote to stderr");
             let next = hints::next_step(next, &format!("nodes/{id}"));
             bail!(
                 "node {id} is {}: {}, exit code {}; {next}",
@@ -325,10 +356,9 @@ async fn be_ready(client: &Client, pool: &str) -> anyhow::Result<()> {
                 cell(&info["exitCode"])
             );
         }
-        if !nodes
-            .iter()
-            .any(|node| is(node, &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"]))
-        {
+        if !nodes.iter().any(|node| {
+            is(node, &["creating", "starting", "waitingforstarttask", "rebooting", "reimaging"])
+        }) {
             return Ok(());
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -366,8 +396,9 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
 fn lacks(pool: &Value) -> Vec<String> {
     let id = cell(&pool["id"]);
     let errors = pool["resizeErrors"].as_array().into_iter().flatten();
-    let errors: Vec<String> =
-        errors.map(|error| format!("{id}: {}: {}", cell(&error["code"]), cell(&error["message"]))).collect();
+    let errors: Vec<String> = errors
+        .map(|error| format!("{id}: {}: {}", cell(&error["code"]), cell(&error["message"])))
+        .collect();
     let missing = |kind: &str| {
         let count = |which: &str| pool[format!("{which}{kind}Nodes")].as_u64().unwrap_or(0);
         count("target").saturating_sub(count("current"))
@@ -375,7 +406,8 @@ fn lacks(pool: &Value) -> Vec<String> {
     match missing("Dedicated") + missing("LowPriority") {
         missing if missing > 0 && errors.is_empty() && pool["allocationState"] == "resizing" => {
             vec![format!(
-                "{id}: gets {missing} more node(s) as soon as workers have room for them, which `lote host list` shows"
+                "{id}: gets {missing} more node(s) as soon as workers have room for them, which \
+                 `lote host list` shows"
             )]
         }
         _ => errors,
@@ -388,7 +420,8 @@ mod tests {
 
     #[test]
     fn cores_that_are_counted_have_to_exist() {
-        let refusal = |size: &str, nodes| have_cores(size, nodes, 2).err().map(|error| error.to_string());
+        let refusal =
+            |size: &str, nodes| have_cores(size, nodes, 2).err().map(|error| error.to_string());
         assert_eq!(refusal("standard_d4_v3", 62), None);
         assert_eq!((refusal("1cores", 2), refusal("3cores", 0)), (None, None));
         let many = refusal("1cores", 62).unwrap();
@@ -403,7 +436,10 @@ mod tests {
                 &json!({ "id": "p", "currentDedicatedNodes": current, "targetDedicatedNodes": 4, "allocationState": state, "resizeErrors": errors }),
             )
         };
-        assert!(pool(4, "steady", Value::Null).is_empty() && pool(1, "stopping", Value::Null).is_empty());
+        assert!(
+            pool(4, "steady", Value::Null).is_empty()
+                && pool(1, "stopping", Value::Null).is_empty()
+        );
         let error = json!([{ "code": "AllocationFailed", "message": "no host has the 4 cores" }]);
         assert_eq!(pool(0, "steady", error), ["p: AllocationFailed: no host has the 4 cores"]);
         assert!(pool(1, "resizing", Value::Null)[0].starts_with("p: gets 3 more node(s)"));

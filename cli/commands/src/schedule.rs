@@ -29,7 +29,8 @@ const COLUMNS: [Column<'_>; 6] = [
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Schedule {
-    /// Create a schedule. Each of its jobs runs one command, and starts when the one before has ended.
+    /// Create a schedule. Each of its jobs runs one command, and starts when the one before has
+    /// ended.
     Create(Box<Create>),
     /// List the schedules, and when each creates its next job.
     List {
@@ -70,13 +71,15 @@ pub struct Times {
     /// Interval between jobs, at least a minute, e.g. 10m, 1h, 1d [default: only one job]
     #[arg(long, value_name = "TIME")]
     every: Option<Seconds>,
-    /// When the first job is created: 02:00 (local time), 2026-12-24T02:00Z, or 8h from now [default: now]
+    /// When the first job is created: 02:00 (local time), 2026-12-24T02:00Z, or 8h from now
+    /// [default: now]
     #[arg(long, value_name = "TIME")]
     start_after: Option<Coming>,
     /// Create no more jobs after this time: 2026-12-31, or 30d from now
     #[arg(long, value_name = "TIME")]
     end: Option<Coming>,
-    /// Skip a job that could not be created within this time, e.g. because the one before still runs [default: until the next]
+    /// Skip a job that could not be created within this time, e.g. because the one before still
+    /// runs [default: until the next]
     #[arg(long, value_name = "TIME")]
     window: Option<Seconds>,
 }
@@ -133,7 +136,10 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
                 let mut known = client.get(&path(&schedule)).await?["schedule"].take();
                 let before = known.clone();
                 times.apply(&mut known);
-                ensure!(known != before, "nothing to change: give --every, --start-after, --end or --window");
+                ensure!(
+                    known != before,
+                    "nothing to change: give --every, --start-after, --end or --window"
+                );
                 client.patch(&path(&schedule), &json!({ "schedule": known })).await?;
                 say(&client, &schedule, common.output).await?;
             }
@@ -142,7 +148,9 @@ pub fn main(command: Schedule) -> anyhow::Result<ExitCode> {
                 one.tell("disable", "disabled", text).await?;
             }
             Schedule::Enable(one) => one.tell("enable", "enabled", "creates jobs again").await?,
-            Schedule::End(one) => one.tell("terminate", "ended", "ends, and its running job with it").await?,
+            Schedule::End(one) => {
+                one.tell("terminate", "ended", "ends, and its running job with it").await?
+            }
             Schedule::Delete(One { schedule, common }) => {
                 let client = client(&common)?;
                 let found = client.get(&path(&schedule)).await?;
@@ -167,7 +175,11 @@ impl One {
     async fn tell(&self, verb: &str, done: &str, text: &str) -> anyhow::Result<()> {
         let One { schedule, common } = self;
         client(common)?.post(&format!("{}/{verb}", path(schedule)), &json!({})).await?;
-        output::say(common.output, &json!({ done: schedule }), &format!("schedule {schedule} {text}"))
+        output::say(
+            common.output,
+            &json!({ done: schedule }),
+            &format!("schedule {schedule} {text}"),
+        )
     }
 }
 
@@ -189,7 +201,9 @@ async fn create(create: Create) -> anyhow::Result<()> {
         eprintln!("lote: {}", output::plain(warning));
     }
     if let Some(container) = &receipt.replaced_files {
-        files::clean_up(&client, container).await.context("removing the files of the old command")?;
+        files::clean_up(&client, container)
+            .await
+            .context("removing the files of the old command")?;
     }
     say(&client, &schedule, submit.common.output).await
 }
@@ -215,7 +229,8 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
     output::list(common.output, "schedules", &schedules, &COLUMNS, row)?;
 
     if common.output == Output::Text {
-        let latest: Vec<&Value> = schedules.iter().map(|one| &one["executionInfo"]["recentJob"]).collect();
+        let latest: Vec<&Value> =
+            schedules.iter().map(|one| &one["executionInfo"]["recentJob"]).collect();
         tell_failures(&statuses(&client, &latest).await);
     }
     Ok(())
@@ -223,10 +238,12 @@ async fn list(common: &ClientOptions) -> anyhow::Result<()> {
 
 /// The status of each job by its id. Azure's answers call a job `completed` even if it has failed.
 async fn statuses(client: &Client, jobs: &[&Value]) -> BTreeMap<String, JobStatus> {
-    let ids: Vec<String> = jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
+    let ids: Vec<String> =
+        jobs.iter().filter_map(|job| job["id"].as_str().map(str::to_owned)).collect();
     let mut found = BTreeMap::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
-        let query = JobFilter { ids: ids.to_vec(), ..JobFilter::default() }.with(TaskDetail::Counts);
+        let query =
+            JobFilter { ids: ids.to_vec(), ..JobFilter::default() }.with(TaskDetail::Counts);
         match client.jobs(query).await {
             Ok(list) => found.extend(list.into_jobs().map(|job| (job.id, job.standing))),
             Err(error) => eprintln!("lote: cannot tell whether jobs have failed: {error:#}"),
@@ -250,7 +267,11 @@ fn row(schedule: &Value) -> Vec<String> {
         cell(&schedule["state"]),
         cell(&schedule["jobSpecification"]["poolInfo"]["poolId"]),
         times::span(&schedule["schedule"]["recurrenceInterval"]),
-        if info["nextRunTime"].is_null() { "-".to_owned() } else { times::when(&info["nextRunTime"]) },
+        if info["nextRunTime"].is_null() {
+            "-".to_owned()
+        } else {
+            times::when(&info["nextRunTime"])
+        },
         cell(&info["recentJob"]["id"]),
     ]
 }
@@ -294,8 +315,12 @@ async fn show_one(One { schedule, common }: &One) -> anyhow::Result<()> {
         })
         .collect();
     if !rows.is_empty() {
-        let columns =
-            [Column::Name("JOB"), Column::Whole("STATE"), Column::Number("CREATED"), Column::Number("TOOK")];
+        let columns = [
+            Column::Name("JOB"),
+            Column::Whole("STATE"),
+            Column::Number("CREATED"),
+            Column::Number("TOOK"),
+        ];
         println!("\n{}", output::table(&columns, &rows));
     }
     tell_failures(&statuses);

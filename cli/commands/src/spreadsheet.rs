@@ -8,7 +8,8 @@ pub fn write(
     header: &[&str],
     rows: impl Iterator<Item = Vec<String>>,
 ) -> anyhow::Result<()> {
-    // Write to memory first, because the `csv` crate's error type would hide a closed pipe from `main`.
+    // Write to memory first, because the `csv` crate's error type would hide a closed pipe from
+    // `main`.
     let mut writer = csv::Writer::from_writer(Vec::new());
     writer.write_record(header)?;
     for row in rows {
@@ -17,10 +18,11 @@ pub fn write(
     Ok(out.write_all(&writer.into_inner()?)?)
 }
 
-/// Puts an apostrophe before a cell that a spreadsheet would run as a formula. A signed number stays a number.
+/// Puts an apostrophe before a cell that a spreadsheet would run as a formula. A signed number
+/// stays a number.
 fn as_text(cell: &str) -> String {
-    let is_formula =
-        cell.trim_start().starts_with(['=', '+', '-', '@']) && !cell.parse().is_ok_and(f64::is_finite);
+    let is_formula = cell.trim_start().starts_with(['=', '+', '-', '@'])
+        && !cell.parse().is_ok_and(f64::is_finite);
     if is_formula { format!("'{}", plain(cell)) } else { plain(cell) }
 }
 

@@ -1,4 +1,5 @@
-//! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of all coordinators.
+//! `lote storage`: manages files and folders on the cluster, and verifies and repairs the chunks of
+//! all coordinators.
 
 mod copy;
 mod files;
@@ -22,9 +23,11 @@ pub enum Storage {
         #[arg(value_name = "CONTAINER[/PATH]")]
         place: Option<String>,
     },
-    /// Copy files and folders to, from or within the cluster. Unchanged files are skipped, and an interrupted copy resumes.
+    /// Copy files and folders to, from or within the cluster. Unchanged files are skipped, and an
+    /// interrupted copy resumes.
     ///
-    /// Paths on the cluster begin with a container: `lote storage cp results box/run-1`, `lote storage cp box/run-1 ./results`.
+    /// Paths on the cluster begin with a container: `lote storage cp results box/run-1`,
+    /// `lote storage cp box/run-1 ./results`.
     Cp {
         #[command(flatten)]
         common: ClientOptions,
@@ -59,7 +62,8 @@ pub enum Storage {
         #[arg(long)]
         revoke: bool,
     },
-    /// Show stored content, its number of copies, content awaiting deletion, and running maintenance.
+    /// Show stored content, its number of copies, content awaiting deletion, and running
+    /// maintenance.
     Status {
         #[command(flatten)]
         common: ClientOptions,
@@ -69,12 +73,13 @@ pub enum Storage {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Set the number of coordinators that store each file. Writes wait until they have it; missing copies are made at
-    /// once.
+    /// Set the number of coordinators that store each file. Writes wait until they have it; missing
+    /// copies are made at once.
     Copies {
         #[command(flatten)]
         common: ClientOptions,
-        /// 1 to 9. Where there are fewer coordinators, each stores every file; a cluster has at most 5
+        /// 1 to 9. Where there are fewer coordinators, each stores every file; a cluster has at
+        /// most 5
         #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
         copies: u8,
     },
@@ -83,7 +88,8 @@ pub enum Storage {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Free the space of deleted files now, which takes about half a minute; by itself it takes one to three hours.
+    /// Free the space of deleted files now, which takes about half a minute; by itself it takes one
+    /// to three hours.
     Free {
         #[command(flatten)]
         common: ClientOptions,

@@ -18,7 +18,10 @@ pub fn age(at: &Value) -> String {
 
 /// Formats a past time as `2 min ago`.
 pub fn ago(at: &Value) -> String {
-    time(at).map_or_else(|| "-".to_owned(), |at| format!("{} ago", words::age(clock::wall().since_ms(at))))
+    time(at).map_or_else(
+        || "-".to_owned(),
+        |at| format!("{} ago", words::age(clock::wall().since_ms(at))),
+    )
 }
 
 /// `in 50 min`, or `2 min ago` for a past time.
@@ -55,7 +58,9 @@ impl FromStr for Since {
         let day = || Timestamp::parse(&format!("{text}T00:00:00Z"));
         let found = Timestamp::parse(text).or_else(day).or_else(ago);
         found.map(Since).ok_or_else(|| {
-            format!("`{text}` is no time; write a day like 2026-12-01, or how long ago like 12h or 7d")
+            format!(
+                "`{text}` is no time; write a day like 2026-12-01, or how long ago like 12h or 7d"
+            )
         })
     }
 }
@@ -79,10 +84,17 @@ mod tests {
 
     #[test]
     fn what_has_no_time_has_a_dash() {
-        assert_eq!([age(&Value::Null), ago(&Value::Null), took(&Value::Null, &Value::Null)], ["-"; 3]);
+        assert_eq!(
+            [age(&Value::Null), ago(&Value::Null), took(&Value::Null, &Value::Null)],
+            ["-"; 3]
+        );
         let [from, until] = ["2026-12-22T18:46:35.69Z", "2026-12-22T19:50:36Z"].map(|at| json!(at));
         assert_eq!(took(&from, &until), "1 h 4 min");
-        assert_eq!(ago(&json!(clock::wall().plus_ms(60_000).to_string())), "0 s ago", "clocks differ");
+        assert_eq!(
+            ago(&json!(clock::wall().plus_ms(60_000).to_string())),
+            "0 s ago",
+            "clocks differ"
+        );
         assert_eq!(when(&json!(clock::wall().plus_ms(3_000_900).to_string())), "in 50 min");
         assert_eq!(when(&from), ago(&from));
         assert_eq!([span(&json!("PT1H30M")), span(&Value::Null)], ["1h30m", "-"]);

@@ -1,6 +1,7 @@
 //! Makes the checks: each module runs its probes, and judges their answers.
 //!
-//! Machines are checked at the same time, but each runs only one task of the doctor at once. So one free core is enough.
+//! Machines are checked at the same time, but each runs only one task of the doctor at once. So one
+//! free core is enough.
 
 mod folder;
 mod gpu;
@@ -53,7 +54,11 @@ impl Arguments {
     }
 }
 
-pub async fn make_all(runner: &Runner, machines: &[Machine], arguments: &Arguments) -> Vec<Finding> {
+pub async fn make_all(
+    runner: &Runner,
+    machines: &[Machine],
+    arguments: &Arguments,
+) -> Vec<Finding> {
     let findings = Findings::default();
     // A worker reports its faults even while its machine is full or drained.
     for machine in machines {
@@ -66,7 +71,8 @@ pub async fn make_all(runner: &Runner, machines: &[Machine], arguments: &Argumen
     let groups = machines.len().div_ceil(GROUP_MAX).max(1);
     for group in machines.chunks(machines.len().div_ceil(groups).max(1)) {
         runner.begin_group();
-        let reached = join_all(group.iter().map(|machine| Target::reach(runner, machine, &findings))).await;
+        let reached =
+            join_all(group.iter().map(|machine| Target::reach(runner, machine, &findings))).await;
         let targets: Vec<Target> = reached.into_iter().flatten().collect();
 
         compare_machines(&targets, arguments).await;
@@ -127,12 +133,18 @@ async fn check_machine(target: &Target<'_>, arguments: &Arguments) {
 }
 
 impl<'a> Target<'a> {
-    /// Runs a first task under each identity, and records the outcome. Returns `None` if no task runs.
-    async fn reach(runner: &'a Runner, machine: &'a Machine, findings: &'a Findings) -> Option<Target<'a>> {
+    /// Runs a first task under each identity, and records the outcome. Returns `None` if no task
+    /// runs.
+    async fn reach(
+        runner: &'a Runner,
+        machine: &'a Machine,
+        findings: &'a Findings,
+    ) -> Option<Target<'a>> {
         let record = |outcome| findings.add(machine, Check::Tasks, outcome);
         let place = machine.place.as_ref().map_err(|why| record(Outcome::not_made(why))).ok()?;
-        let ask =
-            async |identity| runner.ask::<SystemFacts>(&Job::new(place, identity, &Probe::System)).await;
+        let ask = async |identity| {
+            runner.ask::<SystemFacts>(&Job::new(place, identity, &Probe::System)).await
+        };
 
         let before_ms = clock::wall().0;
         let system = ask(Identity::Default).await.map_err(|reason| record(reason.into())).ok()?;
@@ -146,8 +158,12 @@ impl<'a> Target<'a> {
         let versions = format!("Lote {}, Linux {}", machine.software, system.kernel);
         record(match &as_person {
             None => Outcome::passed(format!("tasks run as the default user ({versions})")),
-            Some(Ok(())) => Outcome::passed(format!("tasks run as you and as the default user ({versions})")),
-            Some(Err(reason)) => Outcome::from(reason.clone()).with_context(Identity::Person.phrase()),
+            Some(Ok(())) => {
+                Outcome::passed(format!("tasks run as you and as the default user ({versions})"))
+            }
+            Some(Err(reason)) => {
+                Outcome::from(reason.clone()).with_context(Identity::Person.phrase())
+            }
         });
         Some(Target { runner, machine, place, findings, system, asked_ms, as_person })
     }

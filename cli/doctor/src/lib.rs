@@ -5,8 +5,8 @@
 //!               └─► report
 //! ```
 //!
-//! The command is an ordinary client, and each probe is an ordinary task. So the caller gains no rights, and a probe meets the same
-//! obstacles as the caller's jobs.
+//! The command is an ordinary client, and each probe is an ordinary task. So the caller gains no
+//! rights, and a probe meets the same obstacles as the caller's jobs.
 
 mod checks;
 mod machines;
@@ -79,6 +79,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 
     let report = Report::new(cluster.software, runner.client.person(), findings);
     output::say(arguments.common.output, &serde_json::to_value(&report)?, &report.text())?;
-    let lacks_answers = runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);
+    let lacks_answers =
+        runner.has_given_up() || cluster.machines.iter().any(|machine| machine.is_down);
     Ok(ExitCode::from(report.exit_code(lacks_answers)))
 }

@@ -52,7 +52,10 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
     pools.partitions.sort_by_key(|pool| (!pool.is_default, !pool.of_machines));
     if let Some(name) = &arguments.pool {
         pools.partitions.retain(|pool| pool.pool.eq_ignore_ascii_case(name));
-        ensure!(!pools.partitions.is_empty(), "there is no pool `{name}`; `lote pool list` shows them");
+        ensure!(
+            !pools.partitions.is_empty(),
+            "there is no pool `{name}`; `lote pool list` shows them"
+        );
     }
 
     let Status { software, health, mut hosts, .. } = client.fetch(status::PATH).await?;
@@ -72,9 +75,13 @@ pub async fn find(client: &Client, arguments: &Arguments) -> anyhow::Result<Clus
     let misses_workers = health.kinds.iter().any(|kind| kind == "lost_worker");
     let listed: Members<members::Machine> = client.fetch("/lote/machines").await?;
     let describe = |host: status::Host| {
-        let named = listed.members.iter().filter(|member| member.is_worker() && member.name == host.name);
+        let named =
+            listed.members.iter().filter(|member| member.is_worker() && member.name == host.name);
         Machine {
-            member: named.min_by_key(|member| member.is_in(MemberState::Lost)).cloned().unwrap_or_default(),
+            member: named
+                .min_by_key(|member| member.is_in(MemberState::Lost))
+                .cloned()
+                .unwrap_or_default(),
             place: place(&host, &pools),
             serves_people: host.task_users.as_deref() == Some("people"),
             has_one_user: host.user().is_some(),
@@ -109,7 +116,8 @@ fn is_wanted(host: &status::Host, pools: &Partitions, arguments: &Arguments) -> 
         return arguments.host.contains(&host.name);
     }
 
-    let is_in_pool = pools.partitions.iter().flat_map(|pool| &pool.hosts).any(|part| part.host == host.name);
+    let is_in_pool =
+        pools.partitions.iter().flat_map(|pool| &pool.hosts).any(|part| part.host == host.name);
     is_in_pool || (arguments.pool.is_none() && !host.shares_machine)
 }
 
@@ -125,8 +133,10 @@ fn place(host: &status::Host, pools: &Partitions) -> Result<Place, String> {
         return Err(format!("the machine is {}", host.state));
     }
 
-    let parts = pools.partitions.iter().flat_map(|pool| pool.hosts.iter().map(move |part| (pool, part)));
-    let best = parts.filter(|(_, part)| part.host == host.name).min_by_key(|(_, part)| part.usable == 0);
+    let parts =
+        pools.partitions.iter().flat_map(|pool| pool.hosts.iter().map(move |part| (pool, part)));
+    let best =
+        parts.filter(|(_, part)| part.host == host.name).min_by_key(|(_, part)| part.usable == 0);
     let (pool, part) = best.ok_or("the worker has no node in the pool")?;
     if let Some(outage) = &part.outage {
         return Err(format!("the machine takes no tasks: {}", outage.reason));

@@ -1,7 +1,8 @@
-//! The programs of the doctor's tasks. A task runs the worker's own `lote`, which may be of another build than the command.
+//! The programs of the doctor's tasks. A task runs the worker's own `lote`, which may be of another
+//! build than the command.
 //!
-//! A probe gets its request as an argument, and prints each answer as a marked line of JSON. Each probe has a task of its own, so a
-//! library that crashes or hangs spoils only one check.
+//! A probe gets its request as an argument, and prints each answer as a marked line of JSON. Each
+//! probe has a task of its own, so a library that crashes or hangs spoils only one check.
 
 pub(crate) mod folder;
 pub(crate) mod gpu;
@@ -43,9 +44,12 @@ pub(crate) enum Probe {
 
 impl Probe {
     pub fn command(&self) -> Vec<String> {
-        let script =
-            format!(r#"[ -n "$LOTE_PROGRAM" ] || exit {UNKNOWN_PROBE}; exec "$LOTE_PROGRAM" {COMMAND} "$1""#);
-        ["/bin/sh", "-c", &script, "sh", &serde_json::json!(self).to_string()].map(str::to_owned).into()
+        let script = format!(
+            r#"[ -n "$LOTE_PROGRAM" ] || exit {UNKNOWN_PROBE}; exec "$LOTE_PROGRAM" {COMMAND} "$1""#
+        );
+        ["/bin/sh", "-c", &script, "sh", &serde_json::json!(self).to_string()]
+            .map(str::to_owned)
+            .into()
     }
 
     async fn run(self) -> anyhow::Result<()> {
@@ -78,7 +82,9 @@ fn answer(value: &impl Serialize) -> anyhow::Result<()> {
 
 /// The complete answers in a task's output.
 pub(crate) fn answers(output: &str) -> impl Iterator<Item = &str> {
-    output.split_inclusive('\n').filter_map(|line| line.strip_prefix(ANSWER_MARK)?.strip_suffix('\n'))
+    output
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_prefix(ANSWER_MARK)?.strip_suffix('\n'))
 }
 
 /// Runs one of the machine's programs, for a limited time.

@@ -167,7 +167,8 @@ impl Report {
     }
 
     pub fn exit_code(&self, lacks_answers: bool) -> u8 {
-        let has_run = |finding: &Finding| finding.check == Check::Tasks && finding.outcome.has_passed();
+        let has_run =
+            |finding: &Finding| finding.check == Check::Tasks && finding.outcome.has_passed();
         if self.failed > 0 {
             1
         } else if !lacks_answers && self.checks.iter().any(has_run) {
@@ -177,11 +178,13 @@ impl Report {
         }
     }
 
-    /// Machines with the same outcome share a line. Failures come last, where a terminal still shows them.
+    /// Machines with the same outcome share a line. Failures come last, where a terminal still
+    /// shows them.
     pub fn text(&self) -> String {
         let mut groups: Vec<(&Finding, Vec<&str>)> = Vec::new();
         for finding in &self.checks {
-            let is_same = |first: &Finding| first.check == finding.check && first.outcome == finding.outcome;
+            let is_same =
+                |first: &Finding| first.check == finding.check && first.outcome == finding.outcome;
             match groups.iter_mut().find(|(first, _)| is_same(first)) {
                 Some((_, hosts)) => hosts.push(&finding.host),
                 None => groups.push((finding, vec![&finding.host])),
@@ -192,7 +195,8 @@ impl Report {
         });
 
         let caller = self.person.as_deref().unwrap_or("an account's key");
-        let mut lines = vec![format!("Lote {}, checked with the rights of {caller}", self.software)];
+        let mut lines =
+            vec![format!("Lote {}, checked with the rights of {caller}", self.software)];
         for (first, hosts) in groups {
             let (word, detail, remedy) = match &first.outcome {
                 Outcome::Passed { detail } => ("ok", detail, None),

@@ -1,7 +1,8 @@
 //! Runs a probe as a job, reads its answer, and deletes the job.
 //!
-//! The jobs are preemptible and have the lowest priority. So they reserve no machine, preempt no task, and start only on resources that no
-//! waiting job can use. Each job has a deadline, which ends the job even if the command is killed.
+//! The jobs are preemptible and have the lowest priority. So they reserve no machine, preempt no
+//! task, and start only on resources that no waiting job can use. Each job has a deadline, which
+//! ends the job even if the command is killed.
 
 use crate::machines::Place;
 use crate::probes::{self, Probe};
@@ -76,14 +77,17 @@ impl From<NoAnswer> for Outcome {
     fn from(reason: NoAnswer) -> Outcome {
         match reason {
             NoAnswer::NotRun(why) => Outcome::not_made(why),
-            NoAnswer::OverMemory => Outcome::not_made("the pool's default memory is too small for the check"),
+            NoAnswer::OverMemory => {
+                Outcome::not_made("the pool's default memory is too small for the check")
+            }
             NoAnswer::NotStarted(why) => Outcome::failed(
                 format!("a task cannot start: {why}"),
                 "remove that cause on the machine; `journalctl -u lote-worker` has more",
             ),
             NoAnswer::NoProgram(why) => Outcome::failed(
                 format!("a task cannot run the worker's `lote`, which `sbatch` needs: {why}"),
-                "install `lote` where every user can run it, such as /usr/local/bin, and restart the worker",
+                "install `lote` where every user can run it, such as /usr/local/bin, and restart \
+                 the worker",
             ),
             NoAnswer::Failed(why) => Outcome::failed(
                 format!("the check's task failed: {why}"),
@@ -107,7 +111,10 @@ impl Job {
             key,
             pool: place.pool.clone(),
             command: probe.command(),
-            hosts: Some(HostChoice { names: vec![place.host.host.clone()], ..HostChoice::default() }),
+            hosts: Some(HostChoice {
+                names: vec![place.host.host.clone()],
+                ..HostChoice::default()
+            }),
             priority: LOWEST_PRIORITY,
             time_limit_s: Some(place.max_time_s.unwrap_or(u64::MAX).min(TIME_LIMIT_S)),
             deadline_s: Some(DEADLINE_S),
@@ -119,7 +126,8 @@ impl Job {
     /// Asks for these resources, and one core.
     pub fn with(mut self, resources: Resources) -> Job {
         let resources = Resources { cores: 1, ..resources };
-        self.submission.request = Some(Demand { resources, is_preemptible: true, ..Demand::default() });
+        self.submission.request =
+            Some(Demand { resources, is_preemptible: true, ..Demand::default() });
         self
     }
 
@@ -207,7 +215,8 @@ impl Runner {
         self.poll(async || Ok(self.has_succeeded(job).await?.then_some(()))).await
     }
 
-    /// Submits the job, and waits until its task has started. The caller deletes the job, even after an error.
+    /// Submits the job, and waits until its task has started. The caller deletes the job, even
+    /// after an error.
     pub async fn start(&self, job: &Job) -> Result<(), NoAnswer> {
         self.check_time()?;
         // Always wait for the receipt, or the job could appear after its deletion.
@@ -225,7 +234,8 @@ impl Runner {
         })
         .await?;
 
-        let started = self.poll(async || Ok((self.task(job).await?["state"] != "active").then_some(())));
+        let started =
+            self.poll(async || Ok((self.task(job).await?["state"] != "active").then_some(())));
         timeout(STARTED_WITHIN, started).await.map_err(|_| {
             self.has_given_up.set(true);
             let seconds = STARTED_WITHIN.as_secs();
@@ -236,7 +246,11 @@ impl Runner {
     }
 
     /// Waits for the probe's answer with this index.
-    pub async fn answer<T: DeserializeOwned>(&self, job: &Job, index: usize) -> Result<T, NoAnswer> {
+    pub async fn answer<T: DeserializeOwned>(
+        &self,
+        job: &Job,
+        index: usize,
+    ) -> Result<T, NoAnswer> {
         self.poll(async || {
             let has_ended = self.has_succeeded(job).await?;
             let output = match self.read(job, "stdout.txt").await {
@@ -276,12 +290,16 @@ impl Runner {
         if timeout(DELETED_WITHIN, deletion).await != Ok(true) {
             let id = &job.submission.id;
             eprintln!(
-                "lote: warning: the job {id} is not deleted yet; if it stays, run `lote job delete {id}`"
+                "lote: warning: the job {id} is not deleted yet; if it stays, run `lote job \
+                 delete {id}`"
             );
         }
     }
 
-    async fn poll<T>(&self, look: impl AsyncFn() -> Result<Option<T>, NoAnswer>) -> Result<T, NoAnswer> {
+    async fn poll<T>(
+        &self,
+        look: impl AsyncFn() -> Result<Option<T>, NoAnswer>,
+    ) -> Result<T, NoAnswer> {
         let mut pause = LOOK_FIRST;
         loop {
             if let Some(found) = self.in_time(look()).await?? {
@@ -329,17 +347,24 @@ fn other_build() -> NoAnswer {
 fn explain_failure(execution: &Value, errors: &str) -> NoAnswer {
     let failure = &execution["failureInfo"];
     let message = failure["message"].as_str().unwrap_or_default().to_owned();
-    let last_error: String = errors.lines().last().unwrap_or("no message").chars().take(QUOTE_MAX).collect();
+    let last_error: String =
+        errors.lines().last().unwrap_or("no message").chars().take(QUOTE_MAX).collect();
 
     match (failure["code"].as_str(), execution["exitCode"].as_i64()) {
         (Some("TaskOverMemory"), _) => NoAnswer::OverMemory,
-        (Some("TaskEnded"), _) if lote_api::wording::failure("TaskEnded", &message) == "time limit" => {
+        (Some("TaskEnded"), _)
+            if lote_api::wording::failure("TaskEnded", &message) == "time limit" =>
+        {
             NoAnswer::Failed("it hung until its time limit".to_owned())
         }
         (Some("TaskEnded"), _) => NoAnswer::NotRun(message),
-        (Some("FailureExitCode"), Some(code)) if code == i64::from(probes::UNKNOWN_PROBE) => other_build(),
+        (Some("FailureExitCode"), Some(code)) if code == i64::from(probes::UNKNOWN_PROBE) => {
+            other_build()
+        }
         (Some("FailureExitCode"), Some(126 | 127)) => NoAnswer::NoProgram(last_error),
-        (Some("FailureExitCode"), Some(code)) => NoAnswer::Failed(format!("exit code {code}, {last_error}")),
+        (Some("FailureExitCode"), Some(code)) => {
+            NoAnswer::Failed(format!("exit code {code}, {last_error}"))
+        }
         (_, Some(_)) => NoAnswer::Failed(message),
         (_, None) => NoAnswer::NotStarted(message),
     }

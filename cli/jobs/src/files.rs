@@ -1,8 +1,9 @@
-//! Files that are sent with a submitted command. They are uploaded to a container in the account's storage, from which each task downloads
-//! them.
+//! Files that are sent with a submitted command. They are uploaded to a container in the account's
+//! storage, from which each task downloads them.
 //!
-//! A container is named by a hash of its content, so jobs with the same files share it. The cluster copies files that another such
-//! container already has, which saves the upload. The job's metadata names its container, which is deleted with the last job that names it.
+//! A container is named by a hash of its content, so jobs with the same files share it. The cluster
+//! copies files that another such container already has, which saves the upload. The job's metadata
+//! names its container, which is deleted with the last job that names it.
 
 pub mod collect;
 pub mod replacing;
@@ -39,14 +40,15 @@ const AT_ONCE: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FileOptions {
-    /// Send these files or folders along; tasks find them under the same names in their working directory
+    /// Send these files or folders along; tasks find them under the same names in their working
+    /// directory
     #[arg(long = "file", value_name = "PATH", num_args = 1..)]
     files: Vec<PathBuf>,
     /// Send the content of this folder along, except `.git` and `.lote`
     #[arg(long, value_name = "FOLDER")]
     folder: Option<PathBuf>,
-    /// Put the files of this storage container, or of a prefix in it, into each task's working directory: `scenes`, `scenes/shot-12/`. `{}`
-    /// is the task's number or line
+    /// Put the files of this storage container, or of a prefix in it, into each task's working
+    /// directory: `scenes`, `scenes/shot-12/`. `{}` is the task's number or line
     #[arg(long = "input", value_name = "CONTAINER[/PREFIX]")]
     pub inputs: Vec<String>,
 }
@@ -60,7 +62,8 @@ impl FileOptions {
         self.files.is_empty() && self.folder.is_none() && self.inputs.is_empty()
     }
 
-    /// The `--input` that is an earlier job's container, if any. It already holds the files that the command names.
+    /// The `--input` that is an earlier job's container, if any. It already holds the files that
+    /// the command names.
     pub fn earlier(&self) -> Option<&String> {
         self.inputs.iter().find(|input| input.starts_with(PREFIX))
     }
@@ -130,13 +133,18 @@ impl Files {
         self.by_name.insert(name.to_owned(), Content::Text(text));
     }
 
-    /// Adds a path under its relative name if it is below the current folder, otherwise under its last component.
+    /// Adds a path under its relative name if it is below the current folder, otherwise under its
+    /// last component.
     pub fn add(&mut self, path: &Path) -> anyhow::Result<()> {
-        let is_below = path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        let is_below =
+            path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         let name = if is_below {
             path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
         } else {
-            PathBuf::from(path.file_name().with_context(|| format!("--file {} has no name", path.display()))?)
+            PathBuf::from(
+                path.file_name()
+                    .with_context(|| format!("--file {} has no name", path.display()))?,
+            )
         };
         if std::fs::metadata(path).with_context(|| format!("--file {}", path.display()))?.is_dir() {
             return self.add_folder(path, &name).map(drop);
@@ -167,7 +175,12 @@ impl Files {
         // Innermost first, so that a folder that contains an empty folder does not count as empty.
         for folder in folders.iter().rev() {
             let name = format!("{}/", as_text(folder, folder)?);
-            if !self.by_name.range(name.clone()..).next().is_some_and(|(first, _)| first.starts_with(&name)) {
+            if !self
+                .by_name
+                .range(name.clone()..)
+                .next()
+                .is_some_and(|(first, _)| first.starts_with(&name))
+            {
                 // Nodes create a folder for a name that ends in a slash.
                 self.add_text(&name, Vec::new());
             }
@@ -184,7 +197,8 @@ impl Files {
         Ok(())
     }
 
-    /// Adds a checksum file for all other files. Returns its hash and the number of files that it lists. Blocking.
+    /// Adds a checksum file for all other files. Returns its hash and the number of files that it
+    /// lists. Blocking.
     pub fn add_sums(&mut self) -> anyhow::Result<FileSums> {
         let (sums, count) = self.sums()?;
         let hash = Sha256::digest(&sums).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -202,12 +216,16 @@ impl Files {
         let mut count = 0;
         // Names that end in a slash are empty folders.
         for (name, content) in self.by_name.iter().filter(|(name, _)| !name.ends_with('/')) {
-            ensure!(can_be_listed(name), "{name:?} cannot go along with --here; give it another name");
+            ensure!(
+                can_be_listed(name),
+                "{name:?} cannot go along with --here; give it another name"
+            );
             let mut hasher = Sha256::new();
             match content {
                 Content::Text(text) => hasher.update(text),
                 Content::File(path) => {
-                    let file = File::open(path).with_context(|| format!("reading {}", path.display()))?;
+                    let file =
+                        File::open(path).with_context(|| format!("reading {}", path.display()))?;
                     std::io::copy(&mut std::io::BufReader::new(file), &mut hasher)?;
                 }
                 Content::Sent(..) => bail!("{name} is not here any more"),
@@ -219,7 +237,8 @@ impl Files {
         Ok((sums, count))
     }
 
-    /// Uploads only the files of `--folder`, as a tree (packed folder) in the container `trees`. Returns the tree's container and name.
+    /// Uploads only the files of `--folder`, as a tree (packed folder) in the container `trees`.
+    /// Returns the tree's container and name.
     pub async fn send_tree(
         &mut self,
         client: &Client,
@@ -227,7 +246,8 @@ impl Files {
     ) -> anyhow::Result<Option<(String, String)>> {
         let Some(mut scan) = self.folder.take() else { return Ok(None) };
 
-        // A file of `--file` may have taken a name. It stays out of the tree, and is sent as a blob.
+        // A file of `--file` may have taken a name. It stays out of the tree, and is sent as a
+        // blob.
         scan.files.retain(|name, found| {
             let name = &*String::from_utf8_lossy(name);
             let is_of_folder = self.by_name.get(name) == Some(&Content::File(scan.root.join(name)));
@@ -242,7 +262,11 @@ impl Files {
     }
 
     /// Puts the files and a copy of the blob `tree` into a container, and returns its name.
-    pub async fn send(self, client: &Client, tree: Option<(String, String)>) -> anyhow::Result<String> {
+    pub async fn send(
+        self,
+        client: &Client,
+        tree: Option<(String, String)>,
+    ) -> anyhow::Result<String> {
         let summed = tokio::task::spawn_blocking(move || sum_up(self.by_name)).await??;
         let mut hasher = blake3::Hasher::new();
         for (name, (_, facts)) in &summed {
@@ -253,10 +277,12 @@ impl Files {
                 .update(&facts.length.to_le_bytes());
         }
         tree.iter().for_each(|tree| _ = hasher.update(format!("{tree:?}").as_bytes()));
-        // Hash the person's name too, so that people who send the same files get separate containers.
+        // Hash the person's name too, so that people who send the same files get separate
+        // containers.
         hasher.update(client.person().unwrap_or_default().as_bytes());
         let (container, there) = match open(client, hasher.finalize()).await {
-            // Use a random name if someone else owns this container, for example an earlier user with the same name.
+            // Use a random name if someone else owns this container, for example an earlier user
+            // with the same name.
             Err(error) if code_of(&error) == "AuthorizationPermissionMismatch" => {
                 open(client, blake3::Hash::from_bytes(rand::random())).await?
             }
@@ -265,14 +291,18 @@ impl Files {
         if let Some((from, blob)) = &tree {
             client.copy_blob((from, blob), (&container, TREE_FILE)).await?;
         }
-        let missing: Vec<_> =
-            summed.into_iter().filter(|(name, (_, facts))| there.get(name) != Some(facts)).collect();
+        let missing: Vec<_> = summed
+            .into_iter()
+            .filter(|(name, (_, facts))| there.get(name) != Some(facts))
+            .collect();
         if missing.is_empty() {
             return Ok(container);
         }
         let known = known(client, &container).await?;
         let bar = ProgressBar::new(missing.iter().map(|(_, (_, facts))| facts.length).sum());
-        bar.set_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes} sent")?);
+        bar.set_style(ProgressStyle::with_template(
+            "{bar:40} {binary_bytes} of {binary_total_bytes} sent",
+        )?);
         let target = &container;
         let bar_ = &bar;
         let sent = stream::iter(missing).map(|(name, (content, facts))| {
@@ -307,7 +337,10 @@ impl Files {
 }
 
 /// Creates the container for `hash` if it is missing; returns its name and its files.
-async fn open(client: &Client, hash: blake3::Hash) -> anyhow::Result<(String, BTreeMap<String, Listed>)> {
+async fn open(
+    client: &Client,
+    hash: blake3::Hash,
+) -> anyhow::Result<(String, BTreeMap<String, Listed>)> {
     let container = format!("{PREFIX}{}", &hash.to_hex()[..24]);
     client.ensure_container(&container).await?;
     let files = client.list_blobs(&container).await?;
@@ -315,7 +348,8 @@ async fn open(client: &Client, hash: blake3::Hash) -> anyhow::Result<(String, BT
 }
 
 fn as_text<'a>(name: &'a Path, path: &Path) -> anyhow::Result<&'a str> {
-    name.to_str().with_context(|| format!("the name of {} is not UTF-8; give it another", path.display()))
+    name.to_str()
+        .with_context(|| format!("the name of {} is not UTF-8; give it another", path.display()))
 }
 
 pub(super) type Summed = BTreeMap<String, (Content, Listed)>;
@@ -324,7 +358,9 @@ pub(super) type Summed = BTreeMap<String, (Content, Listed)>;
 pub(super) fn sum_up(files: BTreeMap<String, Content>) -> anyhow::Result<Summed> {
     let summed = |(name, content): (String, Content)| {
         let facts = match &content {
-            Content::Text(text) => Listed { length: text.len() as u64, md5: Md5::digest(text).into() },
+            Content::Text(text) => {
+                Listed { length: text.len() as u64, md5: Md5::digest(text).into() }
+            }
             Content::File(path) => sum(path)?,
             Content::Sent(_, facts) => *facts,
         };
@@ -351,9 +387,8 @@ pub enum SentFile {
 impl SentFile {
     pub fn length(&self) -> u64 {
         match self {
-            SentFile::Blob(Listed { length, .. }) | SentFile::InTree(index::Content::File { length, .. }) => {
-                *length
-            }
+            SentFile::Blob(Listed { length, .. })
+            | SentFile::InTree(index::Content::File { length, .. }) => *length,
             SentFile::InTree(_) => 0,
         }
     }
@@ -371,8 +406,12 @@ impl SentFile {
     }
 }
 
-/// Lists the files that tasks get from a container, including the files in the container's tree (packed folder).
-pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMap<String, SentFile>> {
+/// Lists the files that tasks get from a container, including the files in the container's tree
+/// (packed folder).
+pub async fn sent_in(
+    client: &Client,
+    container: &str,
+) -> anyhow::Result<BTreeMap<String, SentFile>> {
     let mut blobs = client
         .blobs_from(container, "")
         .await?
@@ -388,7 +427,9 @@ pub async fn sent_in(client: &Client, container: &str) -> anyhow::Result<BTreeMa
             Some((String::from_utf8(entry.path).ok()?, SentFile::InTree(entry.content?)))
         }));
     }
-    all.extend(blobs.into_iter().filter_map(|(name, (_, facts))| Some((name, SentFile::Blob(facts?)))));
+    all.extend(
+        blobs.into_iter().filter_map(|(name, (_, facts))| Some((name, SentFile::Blob(facts?)))),
+    );
     Ok(all)
 }
 
@@ -422,8 +463,10 @@ pub async fn clean_up(client: &Client, container: &str) -> anyhow::Result<()> {
     let is_there = |one: &&Value| one["state"] != "deleting";
     let jobs = client.list("/jobs", usize::MAX).await?;
     let schedules = client.list("/jobschedules", usize::MAX).await?;
-    let specifications = schedules.iter().filter(is_there).map(|schedule| &schedule["jobSpecification"]);
-    if jobs.iter().filter(is_there).chain(specifications).any(|job| of_job(job) == Some(container)) {
+    let specifications =
+        schedules.iter().filter(is_there).map(|schedule| &schedule["jobSpecification"]);
+    if jobs.iter().filter(is_there).chain(specifications).any(|job| of_job(job) == Some(container))
+    {
         return Ok(());
     }
     match client.delete_container(container).await {
@@ -454,11 +497,19 @@ mod tests {
             std::os::unix::fs::symlink(target, folder.path().join("scene").join(link)).unwrap();
         }
         std::fs::create_dir_all(folder.path().join("results/deep")).unwrap();
-        let names =
-            |carried: FileOptions| Files::of(&carried).unwrap().by_name.into_keys().collect::<Vec<_>>();
-        let whole = FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() };
-        let all =
-            ["results/deep/", "scene/a.txt", "scene/deep/b c", "scene/disk/large", "scene/link", "tool"];
+        let names = |carried: FileOptions| {
+            Files::of(&carried).unwrap().by_name.into_keys().collect::<Vec<_>>()
+        };
+        let whole =
+            FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() };
+        let all = [
+            "results/deep/",
+            "scene/a.txt",
+            "scene/deep/b c",
+            "scene/disk/large",
+            "scene/link",
+            "tool",
+        ];
         assert_eq!(names(whole), all);
         let from_elsewhere = FileOptions {
             folder: None,
@@ -483,8 +534,12 @@ mod tests {
         write("cluster/deep/account.json", account);
         write("cluster/deep/state.snapshot", "");
         write("customers/account.json", r#"{"name": "Ann"}"#);
-        let files =
-            || Files::of(&FileOptions { folder: Some(folder.path().to_owned()), ..FileOptions::default() });
+        let files = || {
+            Files::of(&FileOptions {
+                folder: Some(folder.path().to_owned()),
+                ..FileOptions::default()
+            })
+        };
         let names = || files().unwrap().by_name.into_keys().collect::<Vec<_>>();
         assert_eq!(names(), ["a.txt", "cluster/", "customers/account.json"]);
         write("lote.env", "");

@@ -1,4 +1,5 @@
-//! Makes sure that a task runs in the submitter's folder: in place where the machines share it, or else in a snapshot (`docs/folder.md`).
+//! Makes sure that a task runs in the submitter's folder: in place where the machines share it, or
+//! else in a snapshot (`docs/folder.md`).
 
 mod base_python;
 mod choice;
@@ -35,13 +36,16 @@ const NAMED_MAX: usize = 3;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Options {
-    /// Whether a job that runs here takes a snapshot of the folder along; also LOTE_BRING [default: auto, if the machines lack it]
+    /// Whether a job that runs here takes a snapshot of the folder along; also LOTE_BRING [default:
+    /// auto, if the machines lack it]
     #[arg(long, value_name = "WHEN")]
     bring: Option<Bring>,
-    /// Another folder to take along with the snapshot; what the job writes there goes to lote-conflicts. Also LOTE_WITH, with `:` between folders
+    /// Another folder to take along with the snapshot; what the job writes there goes to
+    /// lote-conflicts. Also LOTE_WITH, with `:` between folders
     #[arg(long, value_name = "FOLDER")]
     with: Vec<PathBuf>,
-    /// Files that come back every minute while a task runs in a snapshot, such as `runs/` or '*.ckpt'. Also LOTE_SYNC, with `:` between patterns
+    /// Files that come back every minute while a task runs in a snapshot, such as `runs/` or
+    /// '*.ckpt'. Also LOTE_SYNC, with `:` between patterns
     #[arg(long, value_name = "PATTERN")]
     sync: Vec<String>,
 }
@@ -97,10 +101,13 @@ fn home() -> Option<PathBuf> {
 /// A path as the user would type it.
 fn shown(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
-    let below =
-        home().and_then(|home| path.strip_prefix(home).ok()).filter(|below| !below.as_os_str().is_empty());
-    plain(&below.map_or_else(|| path.display().to_string(), |below| format!("~/{}", below.display())))
-        .to_string()
+    let below = home()
+        .and_then(|home| path.strip_prefix(home).ok())
+        .filter(|below| !below.as_os_str().is_empty());
+    plain(
+        &below.map_or_else(|| path.display().to_string(), |below| format!("~/{}", below.display())),
+    )
+    .to_string()
 }
 
 fn some_of(names: impl IntoIterator<Item = String>) -> String {
@@ -116,13 +123,15 @@ fn names(hosts: &[HostSight], is_meant: fn(&HostSight) -> bool) -> String {
     some_of(hosts.iter().filter(|host| is_meant(host)).map(|host| plain(&host.name).to_string()))
 }
 
-/// The caller's container for trees (packed folders); `None` if the cluster or a worker of the pool is too old to support trees.
+/// The caller's container for trees (packed folders); `None` if the cluster or a worker of the pool
+/// is too old to support trees.
 pub async fn container_of_trees(client: &Client, pool: &str) -> anyhow::Result<Option<String>> {
     let sights = look::ask_coordinator(client, pool).await?;
     Ok(sights.container.filter(|_| !sights.hosts.iter().any(|host| host.is_old)))
 }
 
-/// Prints a note. Slurm's commands print it only to a terminal, because programs parse the output of `sbatch`.
+/// Prints a note. Slurm's commands print it only to a terminal, because programs parse the output
+/// of `sbatch`.
 fn note(submission: &Submission, text: &str) {
     if submission.process.slurm.is_none() || std::io::stderr().is_terminal() {
         eprintln!("lote: {text}");
@@ -132,7 +141,9 @@ fn note(submission: &Submission, text: &str) {
 /// The command of the job's first task.
 fn first_command(submission: &Submission) -> &[String] {
     match &submission.tasks {
-        Tasks::List { entries, .. } => entries.first().map_or(&submission.command, |entry| &entry.command),
+        Tasks::List { entries, .. } => {
+            entries.first().map_or(&submission.command, |entry| &entry.command)
+        }
         _ => &submission.command,
     }
 }
@@ -145,7 +156,8 @@ fn program(submission: &Submission) -> Option<&str> {
     first_command(submission).first().map(String::as_str)
 }
 
-/// Completes the submission of a job that runs in the submitter's folder. With `person`, a local worker confirms who sends the request.
+/// Completes the submission of a job that runs in the submitter's folder. With `person`, a local
+/// worker confirms who sends the request.
 pub async fn arrange(
     client: &Client,
     options: &Options,
@@ -154,7 +166,8 @@ pub async fn arrange(
 ) -> anyhow::Result<()> {
     ensure!(
         std::env::var_os(SNAPSHOT_VARIABLE).is_none(),
-        "a task that runs in a snapshot cannot submit a job in its folder; submit both jobs from your own machine, the second with --after or --dependency"
+        "a task that runs in a snapshot cannot submit a job in its folder; submit both jobs from \
+         your own machine, the second with --after or --dependency"
     );
     let bring = options.bring()?;
     let Some(folder) = submission.process.folder.clone() else { return Ok(()) };
@@ -164,10 +177,12 @@ pub async fn arrange(
     let sights = look::ask_hosts(client, person, submission, &folder, &needs).await?;
     let hosts = &sights.hosts[..];
     if hosts.iter().any(is_silent) {
-        let silence = format!("no answer came from {} about {}", names(hosts, is_silent), shown(&folder));
+        let silence =
+            format!("no answer came from {} about {}", names(hosts, is_silent), shown(&folder));
         if needs.depends_on_silent_hosts(&sights) {
             eprintln!(
-                "lote: warning: {silence}, so it does not count as shared; if it is, use `--bring never` or LOTE_BRING=never"
+                "lote: warning: {silence}, so it does not count as shared; if it is, use `--bring \
+                 never` or LOTE_BRING=never"
             );
         } else {
             note(submission, &silence);
@@ -176,11 +191,16 @@ pub async fn arrange(
 
     let mut obstacle = None;
     if needs.choose(&sights) == Choice::Snapshot {
-        let has_alternative = bring == Bring::Auto && (sights.after.is_empty() || hosts.iter().any(lacks));
+        let has_alternative =
+            bring == Bring::Auto && (sights.after.is_empty() || hosts.iter().any(lacks));
         match list(&folder, options, &sights, submission) {
             Ok(listed) => return send_along(client, listed, sync, &sights, submission).await,
-            Err(error) if has_alternative => obstacle = Some(format!("it cannot come along: {error:#}")),
-            Err(error) => return Err(error.context(format!("{} cannot come along", shown(&folder)))),
+            Err(error) if has_alternative => {
+                obstacle = Some(format!("it cannot come along: {error:#}"))
+            }
+            Err(error) => {
+                return Err(error.context(format!("{} cannot come along", shown(&folder))));
+            }
         }
     }
 
@@ -206,7 +226,8 @@ pub async fn arrange(
     Ok(())
 }
 
-/// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and other machines may join later.
+/// Keeps the jobs of a schedule on the machines that have its folder. They take no snapshot, and
+/// other machines may join later.
 pub async fn keep_schedule_in_place(
     client: &Client,
     person: Option<&Person>,
@@ -226,7 +247,11 @@ pub async fn keep_schedule_in_place(
     let sharing = || hosts.iter().filter(|host| shares(host));
     if needs.has_enough(sharing()) && sharing().all(|host| host.is_own) {
         if !hosts.iter().all(shares) {
-            eprintln!("lote: the jobs run only on {}, which has {}", names(hosts, shares), shown(&folder));
+            eprintln!(
+                "lote: the jobs run only on {}, which has {}",
+                names(hosts, shares),
+                shown(&folder)
+            );
         }
         job.hosts.get_or_insert_default().names = sharing().map(|host| host.name.clone()).collect();
         return Ok(());
@@ -267,7 +292,8 @@ fn keep_where_shared(
     ensure!(hosts.iter().any(shares), "{lack}, and {why}");
     eprintln!("lote: the job runs only on {}: {lack}, and {why}", names(hosts, shares));
 
-    // Several workers may share a name, so exclude a name only if no worker with that name has the folder.
+    // Several workers may share a name, so exclude a name only if no worker with that name has the
+    // folder.
     let is_excepted = |host: &&HostSight| {
         lacks(host) && !hosts.iter().any(|other| shares(other) && other.name == host.name)
     };
@@ -280,23 +306,32 @@ fn keep_where_shared(
     Ok(())
 }
 
-/// Identifies the shared folder by its inode. Returns `None` if no host shares it, or if its inode number differs between machines.
+/// Identifies the shared folder by its inode. Returns `None` if no host shares it, or if its inode
+/// number differs between machines.
 fn same_folder(folder: &str, hosts: &[HostSight]) -> Option<SameFolder> {
     let own = fs::metadata(folder).ok()?.ino();
     let is_telling = hosts.iter().any(shares)
-        && !hosts.iter().any(|host| matches!(host.sight, Sight::Same { inode, .. } if inode != own));
+        && !hosts
+            .iter()
+            .any(|host| matches!(host.sight, Sight::Same { inode, .. } if inode != own));
     is_telling.then(|| {
-        SameFolder::new(own, hosts.iter().filter(|host| shares(host)).map(|host| host.key).collect())
+        SameFolder::new(
+            own,
+            hosts.iter().filter(|host| shares(host)).map(|host| host.key).collect(),
+        )
     })
 }
 
 /// Fails with the reason why no snapshot of this folder can run, whatever its files are.
 fn check_snapshot(folder: &str, sights: &Sights) -> anyhow::Result<()> {
-    const INSTEAD: &str =
-        "`lote job submit` with `--folder .` in place of `--here` sends the files to a scratch folder";
+    const INSTEAD: &str = "`lote job submit` with `--folder .` in place of `--here` sends the \
+                           files to a scratch folder";
 
     scan::check(&fs::canonicalize(folder).with_context(|| shown(folder))?)?;
-    ensure!(sights.container.is_some(), "the cluster is not upgraded yet (`lote upgrade status`); {INSTEAD}");
+    ensure!(
+        sights.container.is_some(),
+        "the cluster is not upgraded yet (`lote upgrade status`); {INSTEAD}"
+    );
 
     let obstacles: Option<Vec<_>> =
         sights.hosts.iter().map(|host| Some((&host.name, host.mount_obstacle.as_ref()?))).collect();
@@ -307,7 +342,12 @@ fn check_snapshot(folder: &str, sights: &Sights) -> anyhow::Result<()> {
 }
 
 /// Lists the files of the snapshot, or fails with the reason why they cannot be sent.
-fn list(folder: &str, options: &Options, sights: &Sights, submission: &Submission) -> anyhow::Result<Listed> {
+fn list(
+    folder: &str,
+    options: &Options,
+    sights: &Sights,
+    submission: &Submission,
+) -> anyhow::Result<Listed> {
     check_snapshot(folder, sights)?;
     let named = base_python::paths_named_by(submission, Path::new(folder));
     let is_limited = options.bring()? != Bring::Always;
@@ -321,7 +361,10 @@ async fn send_along(
     sights: &Sights,
     submission: &mut Submission,
 ) -> anyhow::Result<()> {
-    ensure!(sync.is_empty() || sights.knows_sync, "--sync works once the coordinators are upgraded");
+    ensure!(
+        sync.is_empty() || sights.knows_sync,
+        "--sync works once the coordinators are upgraded"
+    );
     submission.process.folder = Some(listed.folder().display().to_string());
     for warning in warnings::of(submission, &listed) {
         eprintln!("lote: warning: {warning}");
@@ -346,13 +389,17 @@ pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot
     let Some(old) = pull::snapshot_of(client, job).await? else { return Ok(None) };
     if !is_own(&old, &old.folder.path) {
         eprintln!(
-            "lote: you have not sent {} from this machine, so the tasks run in the earlier snapshot",
+            "lote: you have not sent {} from this machine, so the tasks run in the earlier \
+             snapshot",
             shown(&old.folder.path)
         );
         return Ok(None);
     }
-    let sights =
-        Sights { courier: old.courier, after: old.after.clone(), ..look::ask_coordinator(client, "").await? };
+    let sights = Sights {
+        courier: old.courier,
+        after: old.after.clone(),
+        ..look::ask_coordinator(client, "").await?
+    };
 
     let mut with = Vec::new();
     for tree in old.others.iter().filter(|tree| is_own(&old, &tree.path)) {
@@ -362,13 +409,15 @@ pub async fn renew(client: &Client, job: &str) -> anyhow::Result<Option<Snapshot
         }
     }
 
-    let (snapshot, told) =
-        Listed::of(Path::new(&old.folder.path), &with, None, &[], false)?.send(client, &sights).await?;
+    let (snapshot, told) = Listed::of(Path::new(&old.folder.path), &with, None, &[], false)?
+        .send(client, &sights)
+        .await?;
     eprintln!("lote: {} comes along as it is now {told}", shown(&old.folder.path));
     Ok(Some(snapshot))
 }
 
-/// Whether this snapshot path is a folder that the caller chose to send. Another user's job could name any of the caller's folders.
+/// Whether this snapshot path is a folder that the caller chose to send. Another user's job could
+/// name any of the caller's folders.
 fn is_own(snapshot: &Snapshot, path: &str) -> bool {
     let path = Path::new(path);
     snapshot.person.as_ref().is_none_or(|person| person.user == rustix::process::geteuid().as_raw())

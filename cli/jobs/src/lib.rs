@@ -1,4 +1,5 @@
-//! Submits jobs and follows them, for `lote` and for Slurm's commands. Each module uses only those below it.
+//! Submits jobs and follows them, for `lote` and for Slurm's commands. Each module uses only those
+//! below it.
 //!
 //! * [`submit`]: turns options and a command into a submission, and sends it.
 //! * [`shell`]: terminals and forwarded ports.

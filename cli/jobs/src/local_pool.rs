@@ -11,7 +11,8 @@ pub fn cores_here() -> u64 {
     std::thread::available_parallelism().map_or(1, usize::from) as u64
 }
 
-/// A pool of one node with a slot for each core of this machine. It uses the smallest cloud size that allows that many slots.
+/// A pool of one node with a slot for each core of this machine. It uses the smallest cloud size
+/// that allows that many slots.
 pub fn of_machine(name: &str) -> Value {
     let sizes = Catalogue::default();
     let most = sizes.names().map(|size| sizes.slots_max(size)).max().unwrap_or(1);

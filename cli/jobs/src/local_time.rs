@@ -9,7 +9,8 @@ use lote_shared::typed::moment;
 pub fn coming(text: &str) -> Result<Timestamp, String> {
     let now = clock::wall();
     moment::coming(text, now).or_else(|why| {
-        next_time_of_day(text, now).ok_or_else(|| format!("{why}; a time of day like 22:00 is local"))
+        next_time_of_day(text, now)
+            .ok_or_else(|| format!("{why}; a time of day like 22:00 is local"))
     })
 }
 

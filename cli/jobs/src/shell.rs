@@ -37,7 +37,8 @@ const CTRL_C: u8 = 3;
 /// Output is acknowledged after this many bytes. The cluster buffers several times as much.
 const TELL_AFTER: u64 = 32 * 1024;
 
-/// Decides whether the job ends when the user's terminal closes. A lost connection to the cluster never ends the job.
+/// Decides whether the job ends when the user's terminal closes. A lost connection to the cluster
+/// never ends the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leaving {
     KeepsJob,
@@ -60,7 +61,8 @@ struct Keyboard {
     escape: Escape,
 }
 
-/// Attaches to a job's shell until it ends or the user detaches. With `is_new`, the output is shown from its beginning.
+/// Attaches to a job's shell until it ends or the user detaches. With `is_new`, the output is shown
+/// from its beginning.
 pub async fn stay(
     client: &Client,
     job: &str,
@@ -68,8 +70,11 @@ pub async fn stay(
     leaving: Leaving,
     ends: &mut Interrupts,
 ) -> anyhow::Result<ExitCode> {
-    let mut keyboard =
-        Keyboard { typed: typed(), sizes: signal(SignalKind::window_change())?, escape: Escape::default() };
+    let mut keyboard = Keyboard {
+        typed: typed(),
+        sizes: signal(SignalKind::window_change())?,
+        escape: Escape::default(),
+    };
     let raw = RawMode::enter()?;
     let ended = tokio::select! {
         ended = follow(client, job, is_new, &mut keyboard) => ended,
@@ -81,7 +86,8 @@ pub async fn stay(
     };
     drop(raw);
     if ended.is_err() && leaving == Leaving::EndsJob {
-        // End the job on an error too: a write to a closed terminal may fail before SIGHUP arrives. Report only the original error.
+        // End the job on an error too: a write to a closed terminal may fail before SIGHUP arrives.
+        // Report only the original error.
         let _ = leave(client, job, leaving).await;
     }
     match ended? {
@@ -99,7 +105,9 @@ pub async fn stay(
             leave(client, job, leaving).await?;
             Ok(ExitCode::SUCCESS)
         }
-        Ended::Lost => bail!("the connection did not come back; `lote shell --attach {job}` tries again"),
+        Ended::Lost => {
+            bail!("the connection did not come back; `lote shell --attach {job}` tries again")
+        }
     }
 }
 
@@ -113,19 +121,27 @@ async fn leave(client: &Client, job: &str, leaving: Leaving) -> anyhow::Result<(
 
 fn say_where(job: &str) {
     eprintln!(
-        "lote: the shell runs on for {} minutes; `lote shell --attach {job}` goes back to it, `lote job cancel {job}` ends it",
+        "lote: the shell runs on for {} minutes; `lote shell --attach {job}` goes back to it, \
+         `lote job cancel {job}` ends it",
         TRY_FOR.as_secs() / 60
     );
 }
 
-async fn follow(client: &Client, job: &str, is_new: bool, keyboard: &mut Keyboard) -> anyhow::Result<Ended> {
+async fn follow(
+    client: &Client,
+    job: &str,
+    is_new: bool,
+    keyboard: &mut Keyboard,
+) -> anyhow::Result<Ended> {
     let mut seen = is_new.then_some(0);
     let mut lost: Option<Instant> = None;
     loop {
         let LocalTerminal { rows, columns, .. } = LocalTerminal::look()?;
         let after = seen.map(|seen| format!("&after={seen}")).unwrap_or_default();
-        let path =
-            format!("/lote/jobs/{}/tasks/{TASK}/terminal?rows={rows}&columns={columns}{after}", part(job));
+        let path = format!(
+            "/lote/jobs/{}/tasks/{TASK}/terminal?rows={rows}&columns={columns}{after}",
+            part(job)
+        );
         match client.socket(&path).await {
             Ok((sender, receiver)) => {
                 if lost.take().is_some() {
@@ -173,7 +189,8 @@ fn is_passing(error: &anyhow::Error) -> bool {
     lote_client::is_passing(error) || code_of(error) == "OperationInvalidForCurrentState"
 }
 
-/// Prints and counts the output, and triggers acknowledgements. Returns `true` if the command ended, `false` on a lost connection.
+/// Prints and counts the output, and triggers acknowledgements. Returns `true` if the command
+/// ended, `false` on a lost connection.
 async fn show(
     mut receiver: Receiver,
     seen: &mut Option<u64>,
@@ -220,8 +237,13 @@ impl Keyboard {
         }
     }
 
-    /// Sends keystrokes and acknowledgements. Returns `true` if the user detached, `false` on a lost connection.
-    async fn send(&mut self, mut sender: Sender, mut seen: watch::Receiver<u64>) -> anyhow::Result<bool> {
+    /// Sends keystrokes and acknowledgements. Returns `true` if the user detached, `false` on a
+    /// lost connection.
+    async fn send(
+        &mut self,
+        mut sender: Sender,
+        mut seen: watch::Receiver<u64>,
+    ) -> anyhow::Result<bool> {
         loop {
             let next = async {
                 tokio::select! {
@@ -251,7 +273,9 @@ impl Keyboard {
         loop {
             match self.next().await {
                 Happened::Closed => return,
-                Happened::Typed(bytes) if bytes.contains(&CTRL_C) || self.escape.is_in(&bytes) => return,
+                Happened::Typed(bytes) if bytes.contains(&CTRL_C) || self.escape.is_in(&bytes) => {
+                    return;
+                }
                 Happened::Typed(_) | Happened::Resized | Happened::Seen(_) => {}
             }
         }

@@ -1,4 +1,5 @@
-//! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks of a job.
+//! `lote job submit`: a command, once or for each number of a range or line of a file, as the tasks
+//! of a job.
 
 pub mod after;
 pub mod batch;
@@ -60,18 +61,21 @@ pub mod sbatch {
     pub use lote_shared::typed::duration::slurm_seconds as seconds;
 }
 
-/// How many characters of a job's name go into its id. Ids are limited to 64 characters, including a `-notify` suffix.
+/// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
+/// a `-notify` suffix.
 const ID_BEGINS_MAX: usize = 48;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Submit {
-    /// Pool that runs the job; it may be created later [default: the default pool, or else the oldest]
+    /// Pool that runs the job; it may be created later [default: the default pool, or else the
+    /// oldest]
     #[arg(long)]
     pub pool: Option<String>,
     /// Name that the queue shows; several jobs may have the same
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: Option<String>,
-    /// Run this line with bash, for pipes and redirections: 'sort {} > {.}.out'. Each value is quoted
+    /// Run this line with bash, for pipes and redirections: 'sort {} > {.}.out'. Each value is
+    /// quoted
     #[arg(long, value_name = "LINE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     shell: Option<String>,
     /// Print the command of each task, and submit nothing
@@ -80,29 +84,36 @@ pub struct Submit {
     /// Id of the job [default: a generated one]
     #[arg(long)]
     id: Option<String>,
-    /// If your job --id exists, run only the commands that are not done, waiting or running in it. Changes in files do not count
+    /// If your job --id exists, run only the commands that are not done, waiting or running in it.
+    /// Changes in files do not count
     #[arg(long, requires = "id")]
     resume: bool,
-    /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}` and is in
-    /// LOTE_ARRAY_INDEX
+    /// One task for each number: `1-100`, `0-1000:10`, `20-25,3,7`, `0001-0100`. It replaces `{}`
+    /// and is in LOTE_ARRAY_INDEX
     #[arg(long)]
     pub array: Option<Numbers>,
-    /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in LOTE_ENTRY
+    /// One task for each line of this file, or of standard input (`-`). It replaces `{}` and is in
+    /// LOTE_ENTRY
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     each: Option<PathBuf>,
-    /// One task for each row of this CSV or TSV file. `{sample}` is the column with that name, and `{2}` the second
+    /// One task for each row of this CSV or TSV file. `{sample}` is the column with that name, and
+    /// `{2}` the second
     #[arg(long, value_name = "FILE", group = "rows", conflicts_with = "array")]
     table: Option<PathBuf>,
-    /// One task for each NUL-terminated value, as from `find -print0`: in standard input, or in the files of --each and `::::`
+    /// One task for each NUL-terminated value, as from `find -print0`: in standard input, or in the
+    /// files of --each and `::::`
     #[arg(short = '0', long, conflicts_with_all = ["array", "table", "colsep", "header"])]
     null: bool,
-    /// Split the lines of --each or --table at this text into columns `{1}`, `{2}`, …; cells may be quoted as in CSV, and '\t' is a tab
+    /// Split the lines of --each or --table at this text into columns `{1}`, `{2}`, …; cells may be
+    /// quoted as in CSV, and '\t' is a tab
     #[arg(long, value_name = "TEXT", requires = "rows")]
     colsep: Option<String>,
-    /// Skip the header line of --each or --table and any title above it, or exactly N non-empty lines
+    /// Skip the header line of --each or --table and any title above it, or exactly N non-empty
+    /// lines
     #[arg(long, value_name = "N", requires = "rows", require_equals = true)]
     header: Option<Option<usize>>,
-    /// Run each task in a container of this image, with the worker's podman or docker; the task sees the files that are sent along
+    /// Run each task in a container of this image, with the worker's podman or docker; the task
+    /// sees the files that are sent along
     #[arg(long, conflicts_with_all = ["here", "cwd", "stdout", "stderr"])]
     image: Option<String>,
     /// Task slots that each task takes.
@@ -112,16 +123,19 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i32).range(-1..))]
     retries: i32,
-    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the pool's, or no limit]
+    /// End tasks that run longer, e.g. 90s, 10m, 1h30m or 01:30:00 [default: the pool's, or no
+    /// limit]
     #[arg(long)]
     pub time_limit: Option<Seconds>,
-    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any` in both cases, `JOB:started` once all its tasks have
-    /// started. `JOB/TASK` names one task; with `JOB:each`, each task starts when the task of JOB with its number has succeeded
+    /// Start after this job: `JOB` or `JOB:ok` if it succeeds, `JOB:failed` if it fails, `JOB:any`
+    /// in both cases, `JOB:started` once all its tasks have started. `JOB/TASK` names one task;
+    /// with `JOB:each`, each task starts when the task of JOB with its number has succeeded
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub after: Vec<After>,
     #[command(flatten)]
     pub when: after::StartOptions,
-    /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the result
+    /// When the job ends, run this shell command on a node, or post to this URL. LOTE_AFTER has the
+    /// result
     #[arg(long, value_name = "COMMAND|URL", env = notify::VARIABLE, hide_env_values = true)]
     notify: Option<String>,
     /// Most tasks that run at the same time [default: no limit]
@@ -131,8 +145,8 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i16).range(-1000..=1000))]
     priority: i16,
-    /// Whether tasks keep running (`run`), or end and start again (`stop`), when their worker reaches no coordinator [default: the pool's
-    /// rule]
+    /// Whether tasks keep running (`run`), or end and start again (`stop`), when their worker
+    /// reaches no coordinator [default: the pool's rule]
     #[arg(long, value_name = "run|stop")]
     if_cut_off: Option<lote_shared::model::IfCutOff>,
     /// Never start a task twice: the task fails if its machine is lost or it is preempted
@@ -141,10 +155,12 @@ pub struct Submit {
     /// Let others see the command, the output and the files of the job
     #[arg(long)]
     share: bool,
-    /// Keep the job forever, regardless of `lote job retention`, and keep its output as long as its machines have room
+    /// Keep the job forever, regardless of `lote job retention`, and keep its output as long as its
+    /// machines have room
     #[arg(long)]
     keep: bool,
-    /// How long the output and files of a task stay on its machine after its end, e.g. 30d [default: 7d]
+    /// How long the output and files of a task stay on its machine after its end, e.g. 30d
+    /// [default: 7d]
     #[arg(long, value_name = "TIME")]
     keep_output: Option<Seconds>,
     #[command(flatten)]
@@ -177,7 +193,8 @@ pub struct Submit {
     /// Set by other commands that submit jobs.
     #[arg(skip)]
     pub batch: Option<SlurmSettings>,
-    /// Download matching files when the job ends, e.g. `out/*.png`; with several tasks, into a folder for each
+    /// Download matching files when the job ends, e.g. `out/*.png`; with several tasks, into a
+    /// folder for each
     #[arg(long, value_name = "PATTERN")]
     collect: Vec<String>,
     /// Wait for the job to end and show its progress.
@@ -185,8 +202,9 @@ pub struct Submit {
     wait: bool,
     #[command(flatten)]
     pub common: ClientOptions,
-    /// Command and arguments, run without a shell; Lote's options come before it. Without a command, standard input is the script.
-    /// Each argument after `:::` becomes a task, as in GNU parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
+    /// Command and arguments, run without a shell; Lote's options come before it. Without a
+    /// command, standard input is the script. Each argument after `:::` becomes a task, as in GNU
+    /// parallel: `gzip ::: *.txt`, `convert {} {.}.png ::: *.jpg`
     #[arg(trailing_var_arg = true)]
     command: Vec<String>,
 }
@@ -201,7 +219,8 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         && input::is_unsent(program, submit.command.len())
     {
         eprintln!(
-            "lote: standard input is not sent to `{program}`; --stdin sends it, and without a command it is the script itself"
+            "lote: standard input is not sent to `{program}`; --stdin sends it, and without a \
+             command it is the script itself"
         );
     }
 
@@ -226,8 +245,9 @@ pub async fn submit(mut submit: Submit) -> anyhow::Result<ExitCode> {
         Output::Json => show(&json!({ "job": id, "pool": submit.pool, "tasks": count }))?,
         Output::Text => {
             let all = if count > 1 || submit.resume { " --all" } else { "" };
-            let next =
-                format!("`lote job wait {id}` follows it, `lote job cat {id}{all}` shows what it wrote");
+            let next = format!(
+                "`lote job wait {id}` follows it, `lote job cat {id}{all}` shows what it wrote"
+            );
             let next = hints::next_step(next, &format!("tasks/{id}"));
             println!("job {id}: {count} task(s); {next}")
         }
@@ -242,14 +262,16 @@ pub fn new_name() -> String {
 /// Generates a unique job id from a name that several jobs may share.
 fn named(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    let name: String = name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
+    let name: String =
+        name.chars().take(ID_BEGINS_MAX).map(|c| if is_plain(c) { c } else { '-' }).collect();
     // Commands would take an id with a leading `-` for an option.
     let prefix = if name.starts_with('-') { "job" } else { "" };
     format!("{prefix}{name}-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
 impl Submit {
-    /// Takes the parts of a Slurm request that every submitting command treats the same. Options that are already set take precedence.
+    /// Takes the parts of a Slurm request that every submitting command treats the same. Options
+    /// that are already set take precedence.
     fn adopt(&mut self, request: &JobRequest, resources: ResourceOptions) {
         self.wants = resources;
         self.time_limit = self.time_limit.or(request.time_limit_s.map(Seconds));
@@ -272,12 +294,18 @@ impl Submit {
     /// The file that has a line, row or value for each task.
     fn list_file(&self) -> Option<&Path> {
         let implies_stdin = self.null && !lists::has_lists(&self.command);
-        self.each.as_deref().or(self.table.as_deref()).or(implies_stdin.then(|| Path::new(lists::STDIN)))
+        self.each
+            .as_deref()
+            .or(self.table.as_deref())
+            .or(implies_stdin.then(|| Path::new(lists::STDIN)))
     }
 
     fn reads_list_from_stdin(&self) -> bool {
         self.list_file() == Some(Path::new(lists::STDIN))
-            || self.command.windows(2).any(|pair| pair[0].starts_with("::::") && pair[1] == lists::STDIN)
+            || self
+                .command
+                .windows(2)
+                .any(|pair| pair[0].starts_with("::::") && pair[1] == lists::STDIN)
     }
 
     /// What the job runs, for messages; `None` for a script from standard input.
@@ -290,7 +318,8 @@ impl Submit {
         let Some(line) = &self.shell else { return Ok(()) };
         if let Some(word) = self.command.first().filter(|word| !lists::is_mark(word)) {
             bail!(
-                "--shell takes the whole line as one argument, but `{word}` follows it; put the line in single quotes"
+                "--shell takes the whole line as one argument, but `{word}` follows it; put the \
+                 line in single quotes"
             );
         }
 
@@ -320,7 +349,8 @@ impl Submit {
         Ok(())
     }
 
-    /// Reads standard input if it is the script or the command's input. First re-executes the program if the arguments contain a secret.
+    /// Reads standard input if it is the script or the command's input. First re-executes the
+    /// program if the arguments contain a secret.
     fn take_input(&mut self) -> anyhow::Result<()> {
         if self.notify.as_deref().is_some_and(notify::is_url) {
             secret_arguments::hide_argument("--notify", notify::VARIABLE, self.command.len())?;
@@ -383,16 +413,22 @@ pub async fn make(client: &Client, submit: &Submit) -> anyhow::Result<(String, u
     if let Some(resumed) = resumed {
         resumed.apply(&mut submission);
     }
-    if !submit.wait && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none()) {
+    if !submit.wait
+        && submission.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_none())
+    {
         eprintln!(
-            "lote: no worker on this machine writes as you; `lote job wait {id}` or `lote job pull {id}` brings the results back"
+            "lote: no worker on this machine writes as you; `lote job wait {id}` or `lote job \
+             pull {id}` brings the results back"
         );
     }
 
     let run = submission.id.clone();
     let receipt = match send::all(client, person.as_ref(), submission, &submit.after).await {
         Err(error) if run != id && code_of(&error) == "JobExists" => {
-            bail!("another command has just resumed the job `{id}`, so this one added nothing; run it again")
+            bail!(
+                "another command has just resumed the job `{id}`, so this one added nothing; run \
+                 it again"
+            )
         }
         receipt => receipt?,
     };

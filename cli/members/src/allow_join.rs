@@ -1,7 +1,8 @@
 //! `lote up --allow-join`: opens an embedded cluster to workers on other machines.
 //!
-//! The data folder keeps the layout of `lote up`. The folder stores the cluster's id and certificate authority, by which joined workers
-//! recognise the cluster after a restart and after `lote init`.
+//! The data folder keeps the layout of `lote up`. The folder stores the cluster's id and
+//! certificate authority, by which joined workers recognise the cluster after a restart and after
+//! `lote init`.
 
 use super::cluster::{self, SavedCoordinator};
 use super::folder::Folder;
@@ -30,7 +31,8 @@ const TOKEN_SECONDS: u64 = 60 * 60;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Saved {
     pub coordinator: SavedCoordinator,
-    /// The port that joined workers dial. It is saved so that `--p2p-port 0` chooses a port only once.
+    /// The port that joined workers dial. It is saved so that `--p2p-port 0` chooses a port only
+    /// once.
     p2p_port: u16,
 }
 
@@ -49,7 +51,11 @@ pub struct Opening {
 }
 
 impl Opening {
-    pub fn prepare(folder: &Folder, settings: &UpSettings, join: &JoinSettings) -> anyhow::Result<Opening> {
+    pub fn prepare(
+        folder: &Folder,
+        settings: &UpSettings,
+        join: &JoinSettings,
+    ) -> anyhow::Result<Opening> {
         let host = join.advertise.clone().map_or_else(outward_host, Ok)?;
         let any = match host.parse() {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -58,16 +64,22 @@ impl Opening {
         let earlier = saved(folder.path())?;
         let p2p_port = match (settings.p2p_port, &earlier) {
             (0, Some(earlier)) => earlier.p2p_port,
-            (0, None) => {
-                std::net::TcpListener::bind((any, 0)).context("finding a free port")?.local_addr()?.port()
-            }
+            (0, None) => std::net::TcpListener::bind((any, 0))
+                .context("finding a free port")?
+                .local_addr()?
+                .port(),
             (port, _) => port,
         };
-        let coordinator = SavedCoordinator::founder(folder, "coordinator".to_owned(), settings.lease_ms)?;
+        let coordinator =
+            SavedCoordinator::founder(folder, "coordinator".to_owned(), settings.lease_ms)?;
         let bind = SocketAddr::new(any, join.port);
         let domain = settings.domain.as_deref().unwrap_or(https::DOMAIN);
-        let names =
-            cluster::certificate_names(Some(&host), Some(domain), &[bind], &settings.certificate_names);
+        let names = cluster::certificate_names(
+            Some(&host),
+            Some(domain),
+            &[bind],
+            &settings.certificate_names,
+        );
         let joinable = Joinable {
             settings: coordinator.settings(),
             name: coordinator.name.clone(),
@@ -87,13 +99,15 @@ fn outward_host() -> anyhow::Result<String> {
     let address = cluster::outward_address();
     ensure!(
         !address.is_loopback(),
-        "--allow-join: this machine has no IPv4 address besides {address}; connect it to a network, or give its address with --advertise"
+        "--allow-join: this machine has no IPv4 address besides {address}; connect it to a \
+         network, or give its address with --advertise"
     );
     Ok(address.to_string())
 }
 
-/// Removes the socket at which an embedded worker confirms that a request comes from root, because the coordinator now refuses such
-/// confirmations. The worker still runs the tasks that root submitted earlier.
+/// Removes the socket at which an embedded worker confirms that a request comes from root, because
+/// the coordinator now refuses such confirmations. The worker still runs the tasks that root
+/// submitted earlier.
 pub fn stop_vouching_for_root(worker: PeerId) -> anyhow::Result<()> {
     let socket = Path::new(SOCKETS).join(socket_of_root(&worker.to_string()));
     if socket.exists() { super::folder::remove(&socket) } else { Ok(()) }
@@ -104,10 +118,12 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
     match users {
         TaskUsers::Worker => "tasks on this machine run as root, because of --task-users worker",
         TaskUsers::Machine => {
-            "tasks that ask for an administrator run as root on this machine, because of --task-users machine"
+            "tasks that ask for an administrator run as root on this machine, because of \
+             --task-users machine"
         }
         TaskUsers::Own | TaskUsers::People => {
-            "with --allow-join no new task runs as root, so tasks cannot write to root's folders; --task-users worker runs them as root"
+            "with --allow-join no new task runs as root, so tasks cannot write to root's folders; \
+             --task-users worker runs them as root"
         }
     }
 }
@@ -116,16 +132,21 @@ pub fn root_notice(users: TaskUsers) -> &'static str {
 pub async fn print_invitation(env: &BTreeMap<String, String>) {
     match line(env).await {
         Ok(line) => println!(
-            "To add a machine, run this line there. It works once, within an hour; `lote token create` makes another token:\n  {line}"
+            "To add a machine, run this line there. It works once, within an hour; `lote token \
+             create` makes another token:\n  {line}"
         ),
-        // Keep the cluster running without a new token, because machines that have already joined need none.
-        Err(error) => eprintln!("lote: could not make a join token: {error:#}; try `lote token create`"),
+        // Keep the cluster running without a new token, because machines that have already joined
+        // need none.
+        Err(error) => {
+            eprintln!("lote: could not make a join token: {error:#}; try `lote token create`")
+        }
     }
 }
 
 /// Makes a token for one worker, and returns the command that uses it.
 pub async fn line(env: &BTreeMap<String, String>) -> anyhow::Result<String> {
-    let token = create_token(&Client::from_env(env)?, &worker_token("lote up --allow-join")).await?;
+    let token =
+        create_token(&Client::from_env(env)?, &worker_token("lote up --allow-join")).await?;
     Ok(format!("lote worker --join {token}"))
 }
 
@@ -141,16 +162,19 @@ pub(crate) fn worker_token(note: &str) -> NewToken {
 }
 
 pub(crate) async fn create_token(client: &Client, wanted: &NewToken) -> anyhow::Result<String> {
-    let made: MadeToken = serde_json::from_slice(&client.post("/lote/tokens", &json!(wanted)).await?)?;
+    let made: MadeToken =
+        serde_json::from_slice(&client.post("/lote/tokens", &json!(wanted)).await?)?;
     Ok(made.token)
 }
 
 /// The reason why other machines will get no work, if there is one.
 pub fn warning(cluster: &Cluster, allows_join: bool) -> Option<String> {
     if allows_join {
-        let pool = cluster.default_pool(cluster.operator()?).filter(|pool| !pool.spec.follows_machines)?;
+        let pool =
+            cluster.default_pool(cluster.operator()?).filter(|pool| !pool.spec.follows_machines)?;
         return Some(format!(
-            "the pool `{}` does not grow when a machine joins; `lote pool create NAME --machines --here` makes one that does",
+            "the pool `{}` does not grow when a machine joins; `lote pool create NAME --machines \
+             --here` makes one that does",
             pool.id
         ));
     }

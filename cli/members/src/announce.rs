@@ -8,23 +8,29 @@ use lote_client::tls::http_client;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Start-up timeout of a single coordinator. With several coordinators, the interval between "still waiting" messages.
+/// Start-up timeout of a single coordinator. With several coordinators, the interval between "still
+/// waiting" messages.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Writes `lote.env` once the interfaces answer, and returns its variables. A coordinator that is `alone` times out; others wait for a
-/// majority.
+/// Writes `lote.env` once the interfaces answer, and returns its variables. A coordinator that is
+/// `alone` times out; others wait for a majority.
 pub async fn announce(
     folder: &Folder,
     account: &Account,
     endpoints: &Endpoints,
     alone: bool,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let http = http_client(endpoints.ca_file.as_deref())?.timeout(Duration::from_secs(2)).build()?;
-    // Accept any answer from the Blob interface. It has no health route, because every path names a blob.
+    let http =
+        http_client(endpoints.ca_file.as_deref())?.timeout(Duration::from_secs(2)).build()?;
+    // Accept any answer from the Blob interface. It has no health route, because every path names a
+    // blob.
     for url in [format!("{}/readyz", endpoints.batch), endpoints.blob.clone()] {
         while let Some(obstacle) = obstacle(&http, &url).await {
             if alone {
-                bail!("{url} did not answer within {} s; see the log (--log info)", READY_TIMEOUT.as_secs());
+                bail!(
+                    "{url} did not answer within {} s; see the log (--log info)",
+                    READY_TIMEOUT.as_secs()
+                );
             }
             eprintln!("lote: waiting for {url}: {obstacle}");
         }
@@ -34,7 +40,8 @@ pub async fn announce(
     Ok(pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// Polls `url` until it answers. After the start-up timeout, returns the reason why it is not ready.
+/// Polls `url` until it answers. After the start-up timeout, returns the reason why it is not
+/// ready.
 async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
     let mut unreachable = None;
     let mut said = String::new();
@@ -54,12 +61,12 @@ async fn obstacle(http: &reqwest::Client, url: &str) -> Option<String> {
     Some(match unreachable {
         // The problem is local, so starting other coordinators would not help.
         None if said.contains("of this coordinator") => said.trim().to_owned(),
-        None => "it answers once a majority of the coordinators runs and finds each other; if all have moved, tell each by --peer where \
-                 the others are"
+        None => "it answers once a majority of the coordinators runs and finds each other; if all \
+                 have moved, tell each by --peer where the others are"
             .to_owned(),
         Some(error) => format!(
-            "this machine cannot reach itself there ({:#}); --advertise takes a name or address of it, without a port, \
-             and --domain needs its DNS records",
+            "this machine cannot reach itself there ({:#}); --advertise takes a name or address \
+             of it, without a port, and --domain needs its DNS records",
             anyhow::Error::from(error)
         ),
     })

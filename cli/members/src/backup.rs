@@ -1,4 +1,5 @@
-//! `lote backup` and `lote restore`: the state of a cluster and the content of its files as one folder.
+//! `lote backup` and `lote restore`: the state of a cluster and the content of its files as one
+//! folder.
 //!
 //! ```text
 //! backup.json      index, state hash, and the hashes of the files below; written last, so that with it all is there
@@ -39,8 +40,10 @@ const CONTENT: &str = "content";
 const LIST: &str = "backup.json";
 /// Marker file in an incomplete backup.
 const UNFINISHED: &str = "unfinished";
-/// Small files of the data folder that describe the cluster rather than this machine. Some may be missing.
-const FILES: [&str; 4] = ["account.json", "cluster.json", "ca.pem", lote_client::data_dir::JOINABLE_FILE];
+/// Small files of the data folder that describe the cluster rather than this machine. Some may be
+/// missing.
+const FILES: [&str; 4] =
+    ["account.json", "cluster.json", "ca.pem", lote_client::data_dir::JOINABLE_FILE];
 /// Size limit for each file in `FILES`.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum number of chunks that are fetched concurrently.
@@ -52,9 +55,11 @@ const FETCH_AGAIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArguments {
-    /// Folder for the backup; must be empty, not exist, or have an interrupted backup, which is continued
+    /// Folder for the backup; must be empty, not exist, or have an interrupted backup, which is
+    /// continued
     destination: PathBuf,
-    /// Make the backup in a new subfolder of the destination, then delete all but this many of the backups that were made so
+    /// Make the backup in a new subfolder of the destination, then delete all but this many of the
+    /// backups that were made so
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     /// Data folder of the running cluster
@@ -92,8 +97,9 @@ struct List {
 }
 
 pub fn backup(arguments: BackupArguments) -> anyhow::Result<ExitCode> {
-    let take_into =
-        |folder: &Path, previous: Option<&Path>| crate::block_on(take(&arguments, folder, previous))?;
+    let take_into = |folder: &Path, previous: Option<&Path>| {
+        crate::block_on(take(&arguments, folder, previous))?
+    };
     let list = match arguments.keep {
         Some(keep) => rotation::add(&arguments.destination, keep, take_into)?,
         None => take_into(&arguments.destination, None)?,
@@ -117,7 +123,8 @@ fn print_held(cluster: &Cluster) {
     }
 
     println!(
-        "these jobs may have run since the backup, so the cluster holds them and their undelivered results:"
+        "these jobs may have run since the backup, so the cluster holds them and their \
+         undelivered results:"
     );
     for job in jobs {
         let owner = cluster.owner(job.key).map(|owner| format!(" of {owner}")).unwrap_or_default();
@@ -146,13 +153,19 @@ fn make_private(folder: &Path) -> anyhow::Result<()> {
     made.with_context(|| format!("making {}", folder.display()))
 }
 
-/// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still valid.
+/// Creates the backup folder, or reuses that of an interrupted backup, whose chunks are still
+/// valid.
 fn make_destination(folder: &Path) -> anyhow::Result<()> {
     let unfinished = folder.join(UNFINISHED);
     if !unfinished.exists() || folder.join(LIST).exists() {
         make_private(folder)?;
-        let mut entries = fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
-        ensure!(entries.next().is_none(), "{} is not empty; choose another destination", folder.display());
+        let mut entries =
+            fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))?;
+        ensure!(
+            entries.next().is_none(),
+            "{} is not empty; choose another destination",
+            folder.display()
+        );
         return lote_client::private_file::write_private(&unfinished, b"");
     }
     for name in FILES.into_iter().chain([SNAPSHOT]).map(|name| folder.join(name)) {
@@ -180,7 +193,11 @@ fn copy_file(name: &str, from: &Path, to: &Path) -> anyhow::Result<()> {
 }
 
 /// Makes a backup in `folder`, which shares its unchanged content with the `previous` backup.
-async fn take(arguments: &BackupArguments, folder: &Path, previous: Option<&Path>) -> anyhow::Result<List> {
+async fn take(
+    arguments: &BackupArguments,
+    folder: &Path,
+    previous: Option<&Path>,
+) -> anyhow::Result<List> {
     make_destination(folder)?;
     lote_client::data_dir::keep_out_of_git(folder)?;
     let client = Client::from_env_file(&arguments.data_dir.join("lote.env"))?;
@@ -207,16 +224,21 @@ async fn take(arguments: &BackupArguments, folder: &Path, previous: Option<&Path
         chunks,
         files,
     };
-    lote_client::private_file::write_private(&folder.join(LIST), &serde_json::to_vec_pretty(&list)?)?;
+    lote_client::private_file::write_private(
+        &folder.join(LIST),
+        &serde_json::to_vec_pretty(&list)?,
+    )?;
     let unfinished = folder.join(UNFINISHED);
     fs::remove_file(&unfinished).with_context(|| format!("removing {}", unfinished.display()))?;
     record_in_cluster(&client).await;
     Ok(list)
 }
 
-/// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record that.
+/// Tells the cluster that it has a new backup. The backup is good even if the cluster cannot record
+/// that.
 async fn record_in_cluster(client: &Client) {
-    if let Err(error) = client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
+    if let Err(error) =
+        client.post(lote_api::status::BACKUP_TAKEN_PATH, &serde_json::json!({})).await
         && !NO_ROUTE.contains(&code_of(&error))
     {
         eprintln!("lote: the backup is complete, but `lote status` will not show it: {error:#}");
@@ -257,7 +279,9 @@ async fn fetch_content(
 
 fn content_to_share(backup: &Path) -> Option<ChunkStore> {
     let opened = ChunkStore::open(&backup.join(CONTENT));
-    opened.inspect_err(|error| eprintln!("lote: warning: cannot reuse {}: {error}", backup.display())).ok()
+    opened
+        .inspect_err(|error| eprintln!("lote: warning: cannot reuse {}: {error}", backup.display()))
+        .ok()
 }
 
 /// Hard-links an intact chunk. A chunk that cannot be linked stays missing, and is fetched.
@@ -276,16 +300,18 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
                 tokio::time::sleep(FETCH_AGAIN).await;
             }
             answer => {
-                break answer
-                    .context("the backup is not finished; run the same command again to continue it")?;
+                break answer.context(
+                    "the backup is not finished; run the same command again to continue it",
+                )?;
             }
         }
     };
     let tail = &bytes[bytes.len().saturating_sub(seal::MAX)..];
     let damaged = |why: &str| anyhow::anyhow!("chunk {id} arrived damaged: {why}");
     let seal = Seal::decode(id, tail, bytes.len() as u64).map_err(damaged)?;
-    let is_true =
-        |index: usize| bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit));
+    let is_true = |index: usize| {
+        bytes.get(seal.unit_range(index)).is_some_and(|unit| seal.check_unit(index, unit))
+    };
     ensure!((0..seal.units.len()).all(is_true), damaged("a part of it does not have its hash"));
     let data = bytes.get(..seal.length).ok_or_else(|| damaged("it is too short"))?;
     let mut group = store.group();
@@ -296,24 +322,35 @@ async fn fetch(client: &Client, store: &ChunkStore, id: ChunkId) -> anyhow::Resu
 fn bring_back(source: &Path, data_dir: &Path) -> anyhow::Result<(List, Cluster)> {
     let path = source.join(LIST);
     let text = fs::read(&path).with_context(|| {
-        format!("{} cannot be read: this is no backup, or one that was not finished", path.display())
+        format!(
+            "{} cannot be read: this is no backup, or one that was not finished",
+            path.display()
+        )
     })?;
     let list: List =
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
     if list.format > FORMAT {
-        bail!("{} was made by a newer lote (format {}); use that version", source.display(), list.format);
+        bail!(
+            "{} was made by a newer lote (format {}); use that version",
+            source.display(),
+            list.format
+        );
     }
     ensure!(list.files.contains_key(SNAPSHOT), "{} names no state; it is damaged", path.display());
     let names = FILES.into_iter().chain([SNAPSHOT]);
     for (name, expected) in names.filter_map(|name| Some((name, list.files.get(name)?))) {
         let found = hash_of(&source.join(name))?;
-        ensure!(found == *expected, "{name} in the backup is damaged: its hash is {found}, not {expected}");
+        ensure!(
+            found == *expected,
+            "{name} in the backup is damaged: its hash is {found}, not {expected}"
+        );
     }
     let (_, _, cluster) = read_snapshot(&source.join(SNAPSHOT))?;
     let folder = Folder::open_to_fill(data_dir)?;
     let filled = fill(&folder, source, &list, &cluster).and_then(|()| folder.set_filled());
-    filled
-        .with_context(|| format!("{} cannot be started until it is restored in full", data_dir.display()))?;
+    filled.with_context(|| {
+        format!("{} cannot be started until it is restored in full", data_dir.display())
+    })?;
     Ok((list, cluster))
 }
 

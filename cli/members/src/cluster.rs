@@ -39,7 +39,8 @@ pub struct SavedCoordinator {
     pub cluster_id: String,
     pub lease_ms: u64,
     pub authority: Authority,
-    /// This coordinator's member number and the coordinators that it joined; `None` for the cluster's first coordinator.
+    /// This coordinator's member number and the coordinators that it joined; `None` for the
+    /// cluster's first coordinator.
     pub joined: Option<Joined>,
 }
 
@@ -70,20 +71,26 @@ pub struct SavedWorker {
     pub name: String,
     pub cluster_id: String,
     pub coordinators: Vec<Member>,
-    /// The id of the join token. If the token stays in a unit file, the worker recognises it and does not join again at every start.
+    /// The id of the join token. If the token stays in a unit file, the worker recognises it and
+    /// does not join again at every start.
     pub token: String,
     /// Ids of earlier join tokens, newest first. A unit file may still contain one of these tokens.
     #[serde(default)]
     pub earlier_tokens: Vec<String>,
-    /// Fingerprint of the cluster's certificate authority, as in tokens; `None` in folders of older builds.
+    /// Fingerprint of the cluster's certificate authority, as in tokens; `None` in folders of older
+    /// builds.
     #[serde(default)]
     pub authority: Option<[u8; 32]>,
 }
 
 impl SavedCoordinator {
-    /// The settings of a cluster's first coordinator. Reuses the id and certificate authority of an earlier `lote up` run in this folder,
-    /// because workers and clients know them.
-    pub fn founder(folder: &Folder, name: String, lease_ms: u64) -> anyhow::Result<SavedCoordinator> {
+    /// The settings of a cluster's first coordinator. Reuses the id and certificate authority of an
+    /// earlier `lote up` run in this folder, because workers and clients know them.
+    pub fn founder(
+        folder: &Folder,
+        name: String,
+        lease_ms: u64,
+    ) -> anyhow::Result<SavedCoordinator> {
         let known = allow_join::saved(folder.path())?.map(|saved| saved.coordinator.cluster_id);
         let cluster_id = known.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
         Ok(SavedCoordinator {
@@ -95,7 +102,8 @@ impl SavedCoordinator {
         })
     }
 
-    /// Whether this coordinator may have joined with `token`. Such a token, left in a unit file, is not a request to join again.
+    /// Whether this coordinator may have joined with `token`. Such a token, left in a unit file, is
+    /// not a request to join again.
     pub fn has_joined_by(&self, token: &Token) -> bool {
         let joined = self.joined.as_ref();
         joined.is_some_and(|joined| joined.token.is_empty() || joined.token == token.id.to_string())
@@ -115,12 +123,17 @@ impl SavedCoordinator {
     }
 
     /// Calls [`tls`] with this coordinator's certificate authority.
-    pub fn tls(&self, folder: &Folder, names: &[String]) -> anyhow::Result<Arc<rustls::ServerConfig>> {
+    pub fn tls(
+        &self,
+        folder: &Folder,
+        names: &[String],
+    ) -> anyhow::Result<Arc<rustls::ServerConfig>> {
         tls(&self.authority, folder, names)
     }
 }
 
-/// A TLS config with a certificate for `names`, signed by `authority`. Replaces the stored certificate if it differs or expires soon.
+/// A TLS config with a certificate for `names`, signed by `authority`. Replaces the stored
+/// certificate if it differs or expires soon.
 pub fn tls(
     authority: &Authority,
     folder: &Folder,
@@ -157,8 +170,8 @@ pub fn facts<T: DeserializeOwned>(folder: &Path) -> anyhow::Result<Option<T>> {
     read(folder, CLUSTER_FILE)
 }
 
-/// Rejects a token of a cluster other than the folder's. Call this before joining: once admitted, this machine would stay a member of the
-/// other cluster.
+/// Rejects a token of a cluster other than the folder's. Call this before joining: once admitted,
+/// this machine would stay a member of the other cluster.
 pub fn check_token(
     folder: &Path,
     cluster_id: &str,
@@ -188,14 +201,16 @@ pub(super) fn read<T: DeserializeOwned>(folder: &Path, name: &str) -> anyhow::Re
     let bytes = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
     let value = serde_json::from_slice(&bytes).with_context(|| {
         format!(
-            "{} is damaged, or belongs to a member of the other role; restore it, or choose another --data-dir",
+            "{} is damaged, or belongs to a member of the other role; restore it, or choose \
+             another --data-dir",
             path.display()
         )
     })?;
     Ok(Some(value))
 }
 
-/// Names for a server certificate: the advertised name, the domain's wildcards, the bound addresses, loopback, and the operator's `more`.
+/// Names for a server certificate: the advertised name, the domain's wildcards, the bound
+/// addresses, loopback, and the operator's `more`.
 pub fn certificate_names(
     advertise: Option<&str>,
     domain: Option<&str>,
@@ -205,7 +220,9 @@ pub fn certificate_names(
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     names.extend_from_slice(more);
     names.extend(
-        domain.into_iter().flat_map(|domain| ["blob", "batch"].map(|kind| format!("*.{kind}.{domain}"))),
+        domain
+            .into_iter()
+            .flat_map(|domain| ["blob", "batch"].map(|kind| format!("*.{kind}.{domain}"))),
     );
     names.extend(advertise.map(str::to_owned));
     let (all, addresses): (Vec<_>, Vec<_>) =
@@ -219,11 +236,14 @@ pub fn certificate_names(
     names
 }
 
-/// This machine's address on the route to the internet, or else in a local network. Falls back to loopback.
+/// This machine's address on the route to the internet, or else in a local network. Falls back to
+/// loopback.
 pub fn outward_address() -> IpAddr {
     // 192.0.2.1 is reserved for documentation, so it takes the default route.
     let outward = address_towards(Ipv4Addr::new(192, 0, 2, 1));
-    outward.or_else(|| local_addresses().first().copied()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    outward
+        .or_else(|| local_addresses().first().copied())
+        .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 /// This machine's address in each network to which it has a route.
@@ -232,7 +252,8 @@ pub fn local_addresses() -> Vec<IpAddr> {
     neighbours(&routes).into_iter().filter_map(address_towards).collect()
 }
 
-/// One address in each network of the kernel's routing table. Physical devices come first, before virtual ones such as container bridges.
+/// One address in each network of the kernel's routing table. Physical devices come first, before
+/// virtual ones such as container bridges.
 fn neighbours(routes: &str) -> Vec<Ipv4Addr> {
     let network = |line: &str| {
         let mut fields = line.split_ascii_whitespace();
@@ -247,7 +268,8 @@ fn neighbours(routes: &str) -> Vec<Ipv4Addr> {
     networks.into_iter().map(|(_, network)| Ipv4Addr::from_bits(network | 1)).collect()
 }
 
-/// This machine's source address on the route to `other`, if a route exists. Only consults the routing table; sends no packet.
+/// This machine's source address on the route to `other`, if a route exists. Only consults the
+/// routing table; sends no packet.
 pub fn address_towards(other: Ipv4Addr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((other, 9)).ok()?;
@@ -261,9 +283,8 @@ mod tests {
 
     #[test]
     fn a_network_without_a_way_out_has_neighbours() {
-        let routes = "Iface\tDestination\tGateway \tFlags\n\
-                      gone0\t00000000\t01004D0A\t0003\n\
-                      gone0\t00014D0A\t00000000\t0001\n";
+        let routes = "Iface\tDestination\tGateway \
+                      \tFlags\ngone0\t00000000\t01004D0A\t0003\ngone0\t00014D0A\t00000000\t0001\n";
         assert_eq!(neighbours(routes), [Ipv4Addr::new(10, 77, 1, 1)]);
     }
 
@@ -286,8 +307,12 @@ mod tests {
             &["10.0.0.1:1".parse().unwrap()],
             &["balancer".to_owned()],
         );
-        assert_eq!(names, ["10.0.0.1", "127.0.0.1", "::1", "balancer", "batch.example", "localhost"]);
-        let all = certificate_names(Some("batch.example"), None, &["0.0.0.0:1".parse().unwrap()], &[]);
+        assert_eq!(
+            names,
+            ["10.0.0.1", "127.0.0.1", "::1", "balancer", "batch.example", "localhost"]
+        );
+        let all =
+            certificate_names(Some("batch.example"), None, &["0.0.0.0:1".parse().unwrap()], &[]);
         assert!(all.contains(&machine_name()) && !all.contains(&"0.0.0.0".to_owned()), "{all:?}");
         let server = || fs::read(folder.path().join(SERVER_FILE)).unwrap();
         facts.tls(&folder, &names).unwrap();

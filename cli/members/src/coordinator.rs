@@ -53,26 +53,30 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
                 cluster::check_token(folder.path(), &facts.cluster_id, &authority, &token)?;
                 ensure!(
                     facts.has_joined_by(&token),
-                    "{} is that of a coordinator already; start it without --join, or join with an empty --data-dir",
+                    "{} is that of a coordinator already; start it without --join, or join with \
+                     an empty --data-dir",
                     folder.path().display()
                 );
             }
             // Only warn about `--replace`, because the option may have been left in a unit file.
             if let Some(old) = &settings.replace {
                 eprintln!(
-                    "lote: --replace counts only when a coordinator joins, and this one has joined before; if {old} is still a member, \
-                     `lote host remove {old}` removes it"
+                    "lote: --replace counts only when a coordinator joins, and this one has \
+                     joined before; if {old} is still a member, `lote host remove {old}` removes \
+                     it"
                 );
             }
             facts
         }
         (None, Some(token)) => {
-            // Check the ports first: a coordinator that joins and then cannot listen counts towards the quorum but cannot vote.
+            // Check the ports first: a coordinator that joins and then cannot listen counts towards
+            // the quorum but cannot vote.
             settings.check_ports()?;
             join(&settings, &folder, &token).await?
         }
         (None, None) => bail!(
-            "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with --join TOKEN",
+            "{} belongs to no cluster; make one with `lote init --data-dir {0}`, or join one with \
+             --join TOKEN",
             folder.path().display()
         ),
     };
@@ -89,9 +93,10 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         discover: settings.discover,
         admit: kept.admissions(),
         front: Front {
-            https: settings
-                .https
-                .then(|| Https { tls: joinable.tls.clone(), authority: facts.authority.certificate.clone() }),
+            https: settings.https.then(|| Https {
+                tls: joinable.tls.clone(),
+                authority: facts.authority.certificate.clone(),
+            }),
             domain: settings.domain.clone(),
             names: settings.certificate_names.clone(),
             origins: settings.origins.clone(),
@@ -112,7 +117,11 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         blob: match &settings.domain {
             Some(domain) => {
                 let scheme = if settings.https { "https" } else { "http" };
-                format!("{scheme}://{}.blob.{domain}:{}", account.name, coordinator.blob_address().port())
+                format!(
+                    "{scheme}://{}.blob.{domain}:{}",
+                    account.name,
+                    coordinator.blob_address().port()
+                )
             }
             None => {
                 let base = base_url(Some(&joinable), settings.https, coordinator.blob_address());
@@ -152,9 +161,9 @@ async fn run(mut settings: CoordinatorSettings) -> anyhow::Result<ExitCode> {
         futures::future::join_all(workers).await;
     }
     folder.remove_env()?;
-    tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown())
-        .await
-        .with_context(|| format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs()))?;
+    tokio::time::timeout(STOP_TIMEOUT, coordinator.shutdown()).await.with_context(|| {
+        format!("the coordinator did not stop within {} s", STOP_TIMEOUT.as_secs())
+    })?;
     println!("stopped");
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
@@ -168,14 +177,16 @@ async fn tell_progress(coordinator: &Coordinator) -> Infallible {
         if now != before {
             let (applied, received) = now;
             eprintln!(
-                "lote: catching up with the other coordinators: {applied} of {received} log entries so far"
+                "lote: catching up with the other coordinators: {applied} of {received} log \
+                 entries so far"
             );
             before = now;
         }
     }
 }
 
-/// Rewrites `lote.env` when the account's key changes, or when coordinators join, leave or change their address.
+/// Rewrites `lote.env` when the account's key changes, or when coordinators join, leave or change
+/// their address.
 async fn keep_announced(
     coordinator: &Coordinator,
     folder: &Folder,
@@ -191,7 +202,8 @@ async fn keep_announced(
             }
             others = coordinator.changed_others(&endpoints.others) => endpoints.others = others,
         }
-        // Do not probe the interfaces first: a new key must be written even while the cluster has no majority.
+        // Do not probe the interfaces first: a new key must be written even while the cluster has
+        // no majority.
         folder.write_env(&env_file::settings(folder.path(), &account, &endpoints)?)?;
     }
 }
@@ -243,7 +255,8 @@ pub(crate) async fn join(
         replaces: settings.replace.clone(),
     };
     let answer = discover::join(token, &identity, &newcomer, settings.discover).await?;
-    let (Some(member), Some(authority), Some(account)) = (answer.member, answer.authority, answer.account)
+    let (Some(member), Some(authority), Some(account)) =
+        (answer.member, answer.authority, answer.account)
     else {
         bail!("the cluster's answer lacks what a coordinator needs; is it of another version?");
     };

@@ -41,7 +41,8 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
         let temporary = Temporary::create()?;
         let kept_folder = arguments.data_dir.as_deref().map(create_kept_folder).transpose()?;
-        let mut processes = MemberProcesses::new(kept_folder.as_deref().unwrap_or(temporary.path()))?;
+        let mut processes =
+            MemberProcesses::new(kept_folder.as_deref().unwrap_or(temporary.path()))?;
 
         let outcome = tokio::select! {
             outcome = tokio::time::timeout(TIME_LIMIT, run(&mut processes)) => outcome,

@@ -1,7 +1,7 @@
 //! `lote up --detach`: starts `lote up` in the background, and returns once it answers.
 //!
-//! The command prepares the data folder, and runs itself again with `--background`. That process logs into the folder, and prints one
-//! line when it is ready.
+//! The command prepares the data folder, and runs itself again with `--background`. That process
+//! logs into the folder, and prints one line when it is ready.
 
 use crate::folder::Folder;
 use crate::settings::{UpArguments, UpSettings};
@@ -28,7 +28,8 @@ pub fn default_folder() -> anyhow::Result<PathBuf> {
     }
 
     let folder = personal::folder().context("HOME is not set; name a folder with --data-dir")?;
-    let owner = folder.ancestors().find_map(|above| fs::metadata(above).ok()).map(|facts| facts.uid());
+    let owner =
+        folder.ancestors().find_map(|above| fs::metadata(above).ok()).map(|facts| facts.uid());
     ensure!(
         owner.is_none_or(|owner| [0, rustix::process::geteuid().as_raw()].contains(&owner)),
         "{} is in another user's folder; set HOME, or name a folder with --data-dir",
@@ -62,10 +63,12 @@ pub fn main(arguments: &UpArguments) -> anyhow::Result<ExitCode> {
     if is_new {
         fs::set_permissions(data_dir, Permissions::from_mode(0o700))
             .with_context(|| format!("making {} private", data_dir.display()))?;
-        PersonalQueue { machine: lote_shared::machine::name(), exports_all: true }.write(data_dir)?;
+        PersonalQueue { machine: lote_shared::machine::name(), exports_all: true }
+            .write(data_dir)?;
     }
     set_export(data_dir, arguments.export_choice().or(is_new.then_some(true)))?;
-    let log = open_log(data_dir).with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
+    let log = open_log(data_dir)
+        .with_context(|| format!("opening {LOG_FILE} in {}", data_dir.display()))?;
     drop(folder);
 
     let is_ready = start_background(log).context("starting `lote up` in the background")?;
@@ -82,7 +85,8 @@ fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
     let Some(exports_all) = choice else { return Ok(()) };
     let queue = PersonalQueue::read(data_dir)?.with_context(|| {
         format!(
-            "--detach did not create the cluster in {}, so only jobs with --export-all get your variables",
+            "--detach did not create the cluster in {}, so only jobs with --export-all get your \
+             variables",
             data_dir.display()
         )
     })?;
@@ -90,10 +94,13 @@ fn set_export(data_dir: &Path, choice: Option<bool>) -> anyhow::Result<()> {
 
     if exports_all {
         println!(
-            "Jobs get all variables of the shell that submits them; `lote up --detach --no-export-all` turns that off."
+            "Jobs get all variables of the shell that submits them; `lote up --detach \
+             --no-export-all` turns that off."
         );
     } else {
-        println!("Jobs get only your PATH and HOME, unless you submit them with --env or --export-all.");
+        println!(
+            "Jobs get only your PATH and HOME, unless you submit them with --env or --export-all."
+        );
     }
     Ok(())
 }
@@ -108,7 +115,8 @@ fn open_log(data_dir: &Path) -> io::Result<File> {
 
 /// Returns whether the cluster is ready. Otherwise its process has ended.
 fn start_background(log: File) -> anyhow::Result<bool> {
-    // An inherited pipe or lock would keep the caller, such as `ssh` or `flock`, waiting for as long as the cluster runs.
+    // An inherited pipe or lock would keep the caller, such as `ssh` or `flock`, waiting for as
+    // long as the cluster runs.
     lote_worker::keeper::sys::keep_files();
 
     let mut command = Command::new(std::env::current_exe()?);
@@ -136,11 +144,15 @@ pub fn print_how_to_select(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
-    println!("lote is up, and stays up when you log out. Its data and its log are in {}", data_dir.display());
+    println!(
+        "lote is up, and stays up when you log out. Its data and its log are in {}",
+        data_dir.display()
+    );
     print_how_to_select(data_dir)?;
 
     println!(
-        "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive give it more"
+        "  lote submit COMMAND   queues a command for one core; --cores, --gpus and --exclusive \
+         give it more"
     );
     println!("  lote queue            lists the jobs");
     println!("  lote down             stops Lote");
@@ -151,7 +163,8 @@ fn print_banner(data_dir: &Path, settings: &UpSettings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Separates the background process from its terminal and its working directory, and returns its settings.
+/// Separates the background process from its terminal and its working directory, and returns its
+/// settings.
 pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
     rustix::process::setsid().context("leaving the terminal")?;
 
@@ -163,12 +176,13 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
         let is_replaced = has_saved_port && port == crate::member_settings::P2P_BIND.port();
         !has_neighbour && !is_replaced && neighbours::is_port_free(port)
     };
-    let mut settings = arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
+    let mut settings =
+        arguments.resolve_with_ports(|port| if is_usable(port) { port } else { 0 })?;
 
     if has_neighbour {
         eprintln!(
-            "lote: another Lote runs on this machine, and neither knows of the other's tasks. This one takes free ports, and GPUs only \
-             with --gpus"
+            "lote: another Lote runs on this machine, and neither knows of the other's tasks. \
+             This one takes free ports, and GPUs only with --gpus"
         );
         settings.gpus.get_or_insert(0);
     }
@@ -179,7 +193,8 @@ pub fn enter_background(arguments: UpArguments) -> anyhow::Result<UpSettings> {
     Ok(settings)
 }
 
-/// Refuses a new `./.lote` on the port of the running personal queue. It could not start, and its folder would hide that queue.
+/// Refuses a new `./.lote` on the port of the running personal queue. It could not start, and its
+/// folder would hide that queue.
 pub fn check_second_cluster(settings: &UpSettings) -> anyhow::Result<()> {
     let is_queue_up = personal::folder().is_some_and(|folder| UpProcess::find(&folder).is_some());
     ensure!(

@@ -1,6 +1,7 @@
 //! Finds coordinators on the local network when the addresses in a join token are missing or stale.
 //!
-//! Multicast only supplies addresses. The token authenticates the coordinator there, as at any other address.
+//! Multicast only supplies addresses. The token authenticates the coordinator there, as at any
+//! other address.
 
 use lote_coordinator::join::client::{self, Error, Newcomer};
 use lote_coordinator::join::message::Answer;
@@ -21,7 +22,9 @@ pub async fn join(
 ) -> anyhow::Result<Answer> {
     match client::join(token, identity, newcomer).await {
         Err(Error::Unreachable(why)) if discovers => {
-            println!("no coordinator answers where the token says; looking on the local network ...");
+            println!(
+                "no coordinator answers where the token says; looking on the local network ..."
+            );
             look_around(token, identity, newcomer, why).await
         }
         answer => Ok(answer?),
@@ -44,10 +47,13 @@ async fn look_around(
     let answer = loop {
         looks += 1;
         let machines: BTreeSet<IpAddr> = network.neighbours().iter().filter_map(ip_of).collect();
-        let new = machines.into_iter().filter(|machine| !tried.contains(machine)).collect::<Vec<_>>();
+        let new =
+            machines.into_iter().filter(|machine| !tried.contains(machine)).collect::<Vec<_>>();
         tried.extend(new.iter().copied());
-        let addresses: Vec<String> =
-            new.iter().flat_map(|ip| ports.iter().map(move |port| join_address(*ip, port))).collect();
+        let addresses: Vec<String> = new
+            .iter()
+            .flat_map(|ip| ports.iter().map(move |port| join_address(*ip, port)))
+            .collect();
         let mut found = None;
         for some in addresses.chunks(ADDRESSES_MAX) {
             let there = Token { addresses: some.to_vec(), ..token.clone() };

@@ -1,5 +1,5 @@
-//! `lote disk`: shows the disk usage of a data folder and frees space. It works directly on the folder, so it helps even when the disk is
-//! too full to start the cluster.
+//! `lote disk`: shows the disk usage of a data folder and frees space. It works directly on the
+//! folder, so it helps even when the disk is too full to start the cluster.
 
 use anyhow::Context;
 use lote_client::options::show;
@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const SHOWN: usize = 20;
-/// How many folder levels below the data folder are reported separately; enough for `workers/0/chunks`.
+/// How many folder levels below the data folder are reported separately; enough for
+/// `workers/0/chunks`.
 const DEPTH: usize = 3;
 const MIB: u64 = 1 << 20;
 
@@ -56,37 +57,49 @@ pub fn main(disk: Disk) -> anyhow::Result<ExitCode> {
 }
 
 fn show_largest(folder: &Path, output: Output) -> anyhow::Result<()> {
-    let folder =
-        folder.canonicalize().with_context(|| format!("there is no data folder {}", folder.display()))?;
+    let folder = folder
+        .canonicalize()
+        .with_context(|| format!("there is no data folder {}", folder.display()))?;
     let disk = rustix::fs::statvfs(&folder)?;
-    let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-    let (largest, folders) = large_files::with_folders(&folder, SHOWN, |file| group_of(&folder, file));
+    let [free, total] =
+        [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let (largest, folders) =
+        large_files::with_folders(&folder, SHOWN, |file| group_of(&folder, file));
     if output == Output::Json {
         let listed = |all: &[Large]| {
-            Vec::from_iter(all.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path })))
+            Vec::from_iter(
+                all.iter().map(|Large { bytes, path }| json!({ "bytes": bytes, "path": path })),
+            )
         };
         return show(
             &json!({ "freeBytes": free, "totalBytes": total, "largest": listed(&largest), "folders": listed(&folders) }),
         );
     }
-    println!("{} MiB of {} MiB are free on the disk of {}\n", free / MIB, total / MIB, folder.display());
+    println!(
+        "{} MiB of {} MiB are free on the disk of {}\n",
+        free / MIB,
+        total / MIB,
+        folder.display()
+    );
     let listed = |kind, all: &[Large]| {
-        let rows = all
-            .iter()
-            .map(|Large { bytes, path }| vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]);
+        let rows = all.iter().map(|Large { bytes, path }| {
+            vec![bytes.div_ceil(MIB).to_string(), path.display().to_string()]
+        });
         table(&[Column::Number("MIB"), Column::Whole(kind)], &rows.collect::<Vec<_>>())
     };
     println!("{}\n\n{}", listed("FILE", &largest), listed("FOLDER", &folders));
     Ok(())
 }
 
-/// The folder that a file's size is added to: its job's folder on a node, or else a folder near the top of the data folder.
+/// The folder that a file's size is added to: its job's folder on a node, or else a folder near the
+/// top of the data folder.
 fn group_of<'a>(data_dir: &Path, file: &'a Path) -> &'a Path {
     let mut above = file.ancestors().skip(1).take_while(|folder| folder.starts_with(data_dir));
     let of_job = above
         .clone()
         .filter(|folder| folder.parent().is_some_and(|parent| parent.ends_with("workitems")))
         .last();
-    let is_near_top = |folder: &&Path| folder.components().count() <= data_dir.components().count() + DEPTH;
+    let is_near_top =
+        |folder: &&Path| folder.components().count() <= data_dir.components().count() + DEPTH;
     of_job.or_else(|| above.find(is_near_top)).unwrap_or(file)
 }

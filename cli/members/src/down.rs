@@ -38,12 +38,12 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async {
         if !arguments.force {
             let running = running_tasks(&data_dir).await;
-            let running =
-                running.context("cannot tell whether tasks run (`lote down --force` stops anyway)")?;
+            let running = running
+                .context("cannot tell whether tasks run (`lote down --force` stops anyway)")?;
             ensure!(
                 running == 0,
-                "{running} task(s) still run; `lote queue` lists their jobs. `lote down --force` ends them, and they start again with \
-                 the next `lote up`"
+                "{running} task(s) still run; `lote queue` lists their jobs. `lote down --force` \
+                 ends them, and they start again with the next `lote up`"
             );
         }
 
@@ -54,7 +54,9 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             }
         };
         let ended = tokio::time::timeout(EXIT_WITHIN, exit).await;
-        ended.with_context(|| format!("`lote up` did not stop within {} s", EXIT_WITHIN.as_secs()))?;
+        ended.with_context(|| {
+            format!("`lote up` did not stop within {} s", EXIT_WITHIN.as_secs())
+        })?;
 
         println!("lote is down. Its jobs stay in {}", data_dir.display());
         Ok(ExitCode::SUCCESS)
@@ -63,11 +65,12 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 /// Checks a folder that has no `lote up` for processes that this command cannot stop.
 fn check_nothing_runs(data_dir: &Path) -> anyhow::Result<()> {
-    let folder =
-        Folder::open(data_dir).context("`lote down` stops only your own `lote up` on this machine")?;
+    let folder = Folder::open(data_dir)
+        .context("`lote down` stops only your own `lote up` on this machine")?;
     let was_killed = folder.env_path().exists();
     ensure!(
-        !(was_killed && neighbours::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
+        !(was_killed
+            && neighbours::keeper_folders().any(|keeper| keeper.starts_with(folder.path()))),
         "`lote up` was killed, and its tasks may still run; `lote up --detach` finds them again"
     );
     Ok(())
@@ -81,5 +84,7 @@ async fn running_tasks(data_dir: &Path) -> anyhow::Result<usize> {
     let starting = jobs.starting().count();
     let tasks = jobs.into_jobs().flat_map(|job| job.tasks);
     Ok(starting
-        + tasks.filter(|task| matches!(task.state, TaskState::Preparing | TaskState::Running)).count())
+        + tasks
+            .filter(|task| matches!(task.state, TaskState::Preparing | TaskState::Running))
+            .count())
 }

@@ -1,4 +1,5 @@
-//! The data folder of an embedded cluster: its lock, its version, its account, and the file clients read.
+//! The data folder of an embedded cluster: its lock, its version, its account, and the file clients
+//! read.
 //!
 //! ```text
 //! <data-dir>/lock            held while a cluster runs on it
@@ -33,8 +34,9 @@ const KEY_BYTES: usize = 64;
 /// Marker file in a folder that `lote restore` has not finished.
 const UNFINISHED: &str = "restore-unfinished";
 
-/// The default data folder of a worker. The path includes the machine's name, because machines may share home folders. Root uses
-/// `/var/lib`, because the users that tasks run as cannot enter root's home.
+/// The default data folder of a worker. The path includes the machine's name, because machines may
+/// share home folders. Root uses `/var/lib`, because the users that tasks run as cannot enter
+/// root's home.
 pub fn of_worker() -> Option<PathBuf> {
     if rustix::process::geteuid().is_root() {
         return Some("/var/lib/lote-worker".into());
@@ -55,14 +57,15 @@ impl Folder {
         let folder = Folder::lock(path)?;
         ensure!(
             !folder.path.join(UNFINISHED).exists(),
-            "{0} has a part of a backup alone, as `lote restore` has not come to its end; run it again with --data-dir {0}",
+            "{0} has a part of a backup alone, as `lote restore` has not come to its end; run it \
+             again with --data-dir {0}",
             folder.path.display()
         );
         Ok(folder)
     }
 
-    /// Opens or creates an empty folder for a restore. No cluster starts on it until it is [filled](Folder::set_filled), and an interrupted
-    /// restore can be repeated.
+    /// Opens or creates an empty folder for a restore. No cluster starts on it until it is
+    /// [filled](Folder::set_filled), and an interrupted restore can be repeated.
     pub fn open_to_fill(path: &Path) -> anyhow::Result<Folder> {
         let unusable = || format!("making {}", path.display());
         if !path.join(UNFINISHED).exists() {
@@ -70,9 +73,16 @@ impl Folder {
                 make(path).with_context(unusable)?;
                 fs::set_permissions(path, Permissions::from_mode(0o700)).with_context(unusable)?;
             }
-            let mut entries = fs::read_dir(path).with_context(|| format!("reading {}", path.display()))?;
-            ensure!(entries.next().is_none(), "{} is not empty; choose another --data-dir", path.display());
-            File::create_new(path.join(UNFINISHED)).and_then(|_| sync(path)).with_context(unusable)?;
+            let mut entries =
+                fs::read_dir(path).with_context(|| format!("reading {}", path.display()))?;
+            ensure!(
+                entries.next().is_none(),
+                "{} is not empty; choose another --data-dir",
+                path.display()
+            );
+            File::create_new(path.join(UNFINISHED))
+                .and_then(|_| sync(path))
+                .with_context(unusable)?;
         }
         Folder::lock(path)
     }
@@ -86,9 +96,13 @@ impl Folder {
 
     fn lock(path: &Path) -> anyhow::Result<Folder> {
         make(path).with_context(|| {
-            format!("cannot make the data folder {}; choose a writable place with --data-dir", path.display())
+            format!(
+                "cannot make the data folder {}; choose a writable place with --data-dir",
+                path.display()
+            )
         })?;
-        let path = fs::canonicalize(path).with_context(|| format!("resolving {}", path.display()))?;
+        let path =
+            fs::canonicalize(path).with_context(|| format!("resolving {}", path.display()))?;
         let lock_path = path.join("lock");
         let lock = OpenOptions::new()
             .create(true)
@@ -97,12 +111,16 @@ impl Folder {
             .mode(0o600)
             .open(&lock_path)
             .with_context(|| {
-            format!("the data folder {} is not writable; choose another with --data-dir", path.display())
-        })?;
+                format!(
+                    "the data folder {} is not writable; choose another with --data-dir",
+                    path.display()
+                )
+            })?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             let how = if UpProcess::find(&path).is_some() { ". `lote down` stops it" } else { "" };
             bail!(
-                "another `lote` is running on {}; stop it or choose another folder with --data-dir{how}",
+                "another `lote` is running on {}; stop it or choose another folder with \
+                 --data-dir{how}",
                 path.display()
             );
         }
@@ -124,7 +142,10 @@ impl Folder {
         let path = self.path.join(ACCOUNT_FILE);
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
-                format!("{} is damaged; restore it from a copy (it holds the account's key)", path.display())
+                format!(
+                    "{} is damaged; restore it from a copy (it holds the account's key)",
+                    path.display()
+                )
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let mut key = [0_u8; KEY_BYTES];
@@ -156,8 +177,8 @@ impl Folder {
         remove(&self.path.join(STOPPED_ENV_FILE))
     }
 
-    /// Removes `lote.env`, whose presence means that the coordinator is up. A file that lists other coordinators is renamed instead, so
-    /// that commands can still find those coordinators.
+    /// Removes `lote.env`, whose presence means that the coordinator is up. A file that lists other
+    /// coordinators is renamed instead, so that commands can still find those coordinators.
     pub fn remove_env(&self) -> anyhow::Result<()> {
         let path = self.env_path();
         if read_env(&path).is_ok_and(|env| env.contains_key(lote_client::env_file::OTHERS)) {
@@ -178,12 +199,17 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Creates a folder and its missing parents. They are traversable whatever the umask, because a root worker's tasks run as other users.
+/// Creates a folder and its missing parents. They are traversable whatever the umask, because a
+/// root worker's tasks run as other users.
 fn make(path: &Path) -> std::io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
     fs::create_dir_all(path)?;
-    if rustix::process::geteuid().is_root() { missing.into_iter().try_for_each(let_through) } else { Ok(()) }
+    if rustix::process::geteuid().is_root() {
+        missing.into_iter().try_for_each(let_through)
+    } else {
+        Ok(())
+    }
 }
 
 fn check_version(path: &Path) -> anyhow::Result<()> {
@@ -196,7 +222,8 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
                 .with_context(|| format!("{} is damaged: `{}`", file.display(), text.trim()))?;
             if found > FORMAT_VERSION {
                 bail!(
-                    "{} was written by a newer lote (format {found}; this build reads {FORMAT_VERSION}); use that version or another --data-dir",
+                    "{} was written by a newer lote (format {found}; this build reads \
+                     {FORMAT_VERSION}); use that version or another --data-dir",
                     path.display()
                 );
             }
@@ -209,11 +236,13 @@ fn check_version(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Whether this process has the group `lote`, which the packages create for operators. Any other group might include all users.
+/// Whether this process has the group `lote`, which the packages create for operators. Any other
+/// group might include all users.
 fn is_of_service() -> bool {
     let groups = fs::read_to_string("/etc/group").unwrap_or_default();
     let mut lines = groups.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let lote = lines.find(|fields| fields[0] == "lote").and_then(|fields| fields.get(2)?.parse().ok());
+    let lote =
+        lines.find(|fields| fields[0] == "lote").and_then(|fields| fields.get(2)?.parse().ok());
     lote == Some(rustix::process::getegid().as_raw())
 }
 
@@ -228,7 +257,9 @@ mod tests {
         let account = folder.account().unwrap();
         assert_eq!(account.key_bytes().unwrap().len(), KEY_BYTES);
         assert_eq!(folder.account().unwrap().key, account.key);
-        assert!(Folder::open(dir.path()).unwrap_err().to_string().contains("another `lote` is running"));
+        assert!(
+            Folder::open(dir.path()).unwrap_err().to_string().contains("another `lote` is running")
+        );
         drop(folder);
         fs::write(dir.path().join("format-version"), "2\n").unwrap();
         assert!(Folder::open(dir.path()).unwrap_err().to_string().contains("newer lote (format 2"));

@@ -1,4 +1,5 @@
-//! `lote up -- COMMAND`: runs a cluster for the duration of a command, which finds the cluster through environment variables.
+//! `lote up -- COMMAND`: runs a cluster for the duration of a command, which finds the cluster
+//! through environment variables.
 //!
 //! `lote` prints nothing of its own, and exits with the command's exit code.
 
@@ -19,15 +20,18 @@ use tokio::process::{Child, Command};
 const DATA_DIR: &str = "LOTE_DATA_DIR";
 
 pub fn main(mut arguments: UpArguments) -> anyhow::Result<ExitCode> {
-    // Ignore a folder from the environment variable: it belongs to an existing cluster, or to an enclosing `lote up` process.
+    // Ignore a folder from the environment variable: it belongs to an existing cluster, or to an
+    // enclosing `lote up` process.
     let named = arguments
         .data_dir
         .take()
         .filter(|folder| Some(folder.as_os_str()) != std::env::var_os(DATA_DIR).as_deref());
     let temporary = if named.is_none() { Some(Temporary::create()?) } else { None };
-    arguments.data_dir = named.or_else(|| temporary.as_ref().map(|folder| folder.path().to_owned()));
+    arguments.data_dir =
+        named.or_else(|| temporary.as_ref().map(|folder| folder.path().to_owned()));
     let command = std::mem::take(&mut arguments.command);
-    // Other users cannot enter a temporary folder, so tasks there run as the worker's user by default.
+    // Other users cannot enter a temporary folder, so tasks there run as the worker's user by
+    // default.
     let task_users = arguments.task_users.or(temporary.as_ref().map(|_| TaskUsers::Worker));
     let settings = UpArguments {
         batch_port: arguments.batch_port.or(Some(0)),
@@ -107,10 +111,12 @@ fn code(ended: ExitStatus) -> ExitCode {
     ExitCode::from(u8::try_from(ended.code().unwrap_or_else(signalled)).unwrap_or(1))
 }
 
-/// Whether this process is in the terminal's foreground group, so that Ctrl-C reaches the command directly.
+/// Whether this process is in the terminal's foreground group, so that Ctrl-C reaches the command
+/// directly.
 fn has_terminal() -> bool {
     let own = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The fields after the name in brackets: state, parent, group, session, terminal, foreground group.
+    // The fields after the name in brackets: state, parent, group, session, terminal, foreground
+    // group.
     let fields: Vec<&str> = own.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     fields.len() > 5 && fields[2] == fields[5]
 }

@@ -1,4 +1,5 @@
-//! HTTPS for `lote up`. The data folder has its own certificate authority, which `lote init` later takes over.
+//! HTTPS for `lote up`. The data folder has its own certificate authority, which `lote init` later
+//! takes over.
 
 use crate::cluster;
 use crate::folder::Folder;
@@ -22,8 +23,9 @@ pub fn authority(folder: &Folder) -> anyhow::Result<Authority> {
     }
     let path = folder.path().join(FILE);
     match fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is damaged; without it a new authority is made", path.display())),
+        Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
+            format!("{} is damaged; without it a new authority is made", path.display())
+        }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let authority = Authority::make(clock::wall())?;
             write_private(&path, &serde_json::to_vec_pretty(&authority)?)?;

@@ -1,4 +1,5 @@
-//! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or from a folder that `lote up` created.
+//! `lote init`: prepares the data folder of a cluster's first coordinator, from an empty folder or
+//! from a folder that `lote up` created.
 
 use crate::cluster::{self, SavedCoordinator};
 use crate::folder::Folder;
@@ -18,7 +19,8 @@ pub struct Arguments {
     /// Data folder of the coordinator: a new one, or that of a stopped `lote up`.
     #[arg(long, env = "LOTE_DATA_DIR", default_value = data_dir::NEAREST, value_parser = PathBufValueParser::new().map(data_dir::find))]
     data_dir: PathBuf,
-    /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`; `lote host lease` changes it later.
+    /// How long a worker may be cut off before it ends tasks that have `--if-cut-off stop`;
+    /// `lote host lease` changes it later.
     #[arg(long, default_value = "60s")]
     lease: Seconds,
     /// Name of this coordinator [default: the machine's]
@@ -55,7 +57,8 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Output::Text => {
             if has_grown {
                 println!(
-                    "The cluster in {} takes other machines from now on; `lote up` does not start it any more.",
+                    "The cluster in {} takes other machines from now on; `lote up` does not start \
+                     it any more.",
                     folder.path().display()
                 );
             }
@@ -71,10 +74,12 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
             );
             if has_grown {
                 println!(
-                    "The workers of `lote up` keep running in it until `lote host remove` removes them."
+                    "The workers of `lote up` keep running in it until `lote host remove` removes \
+                     them."
                 );
                 println!(
-                    "Make a pool that grows to every machine with:  lote pool create main --machines --here"
+                    "Make a pool that grows to every machine with:  lote pool create main \
+                     --machines --here"
                 );
             }
         }

@@ -1,5 +1,6 @@
-//! The embedded workers that remain after `lote init` has converted a `lote up` folder. They hold nodes and task output, so they keep
-//! running in the coordinator's process until an operator removes them.
+//! The embedded workers that remain after `lote init` has converted a `lote up` folder. They hold
+//! nodes and task output, so they keep running in the coordinator's process until an operator
+//! removes them.
 
 use super::cluster::{SavedCoordinator, SavedWorker};
 use super::folder::Folder;
@@ -24,10 +25,11 @@ pub struct KeptWorkers(Vec<(PathBuf, Admission)>);
 impl KeptWorkers {
     pub fn find(data_dir: &Path) -> anyhow::Result<KeptWorkers> {
         let homes = (0..).map(|number| (number, up::worker_home(data_dir, number)));
-        let found = homes.take_while(|(_, home)| home.join("identity").exists()).map(|(number, home)| {
-            let identity = Identity::load_or_create(&home.join("identity"))?;
-            Ok((home, up::admission(up::worker_name(data_dir, number)?, &identity)))
-        });
+        let found =
+            homes.take_while(|(_, home)| home.join("identity").exists()).map(|(number, home)| {
+                let identity = Identity::load_or_create(&home.join("identity"))?;
+                Ok((home, up::admission(up::worker_name(data_dir, number)?, &identity)))
+            });
         Ok(KeptWorkers(found.collect::<anyhow::Result<_>>()?))
     }
 
@@ -35,13 +37,18 @@ impl KeptWorkers {
         self.0.iter().filter(|(home, _)| !data_dir::is_member(home))
     }
 
-    /// The workers that the cluster has not admitted yet. Each is admitted only once, so that a removed worker stays removed.
+    /// The workers that the cluster has not admitted yet. Each is admitted only once, so that a
+    /// removed worker stays removed.
     pub fn admissions(&self) -> Vec<Admission> {
         self.newcomers().map(|(_, admission)| admission.clone()).collect()
     }
 
     /// Saves the cluster's details in the folders of the newly admitted workers.
-    pub fn introduce(&self, coordinator: &Coordinator, facts: &SavedCoordinator) -> anyhow::Result<()> {
+    pub fn introduce(
+        &self,
+        coordinator: &Coordinator,
+        facts: &SavedCoordinator,
+    ) -> anyhow::Result<()> {
         for (home, admission) in self.newcomers() {
             let own = Member {
                 peer: coordinator.peer().to_string(),
@@ -63,14 +70,16 @@ impl KeptWorkers {
         Ok(())
     }
 
-    /// Starts the workers that are still members; they stop at the process's next signal. The coordinator keeps running if a worker cannot
-    /// start, e.g. because that worker runs as a separate service.
+    /// Starts the workers that are still members; they stop at the process's next signal. The
+    /// coordinator keeps running if a worker cannot start, e.g. because that worker runs as a
+    /// separate service.
     pub fn start(
         self,
         coordinator: &Coordinator,
         settings: &CoordinatorSettings,
     ) -> anyhow::Result<Vec<JoinHandle<()>>> {
-        let is_member = |peer: &str| coordinator.engine().read(|cluster| cluster.member(peer).is_some());
+        let is_member =
+            |peer: &str| coordinator.engine().read(|cluster| cluster.member(peer).is_some());
         let mut running = Vec::new();
         for (home, Admission { name, .. }) in
             self.0.into_iter().filter(|(_, admission)| is_member(&admission.peer))
@@ -81,8 +90,9 @@ impl KeptWorkers {
                 let ran = async { worker::run(arguments.resolve()?, Some(signals)).await };
                 if let Err(error) = ran.await {
                     eprintln!(
-                        "lote: {name} does not run in this coordinator: {error:#}. Start it with `lote worker --data-dir {}`, or free its \
-                         nodes with `lote host remove {name}`",
+                        "lote: {name} does not run in this coordinator: {error:#}. Start it with \
+                         `lote worker --data-dir {}`, or free its nodes with `lote host remove \
+                         {name}`",
                         home.display()
                     );
                 }
@@ -92,8 +102,12 @@ impl KeptWorkers {
     }
 }
 
-/// The settings of `lote worker --data-dir HOME --p2p-bind ADDRESS`, so that variables such as `LOTE_TASK_USERS` apply as they do there.
-fn worker_arguments(home: &Path, settings: &CoordinatorSettings) -> anyhow::Result<WorkerArguments> {
+/// The settings of `lote worker --data-dir HOME --p2p-bind ADDRESS`, so that variables such as
+/// `LOTE_TASK_USERS` apply as they do there.
+fn worker_arguments(
+    home: &Path,
+    settings: &CoordinatorSettings,
+) -> anyhow::Result<WorkerArguments> {
     let mut data_dir = OsString::from("--data-dir=");
     data_dir.push(home);
     let p2p_bind = format!("--p2p-bind={}", SocketAddr::new(settings.p2p_bind.ip(), 0));

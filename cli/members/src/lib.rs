@@ -1,4 +1,5 @@
-//! The commands that link the servers: they run coordinators and workers, open a member's data, or replay a log.
+//! The commands that link the servers: they run coordinators and workers, open a member's data, or
+//! replay a log.
 
 pub mod allow_join;
 pub mod announce;
@@ -36,7 +37,8 @@ fn block_on<F: Future>(work: F) -> anyhow::Result<F::Output> {
     block_on_threads(threads, work)
 }
 
-/// Runs `work` in an actix system on a multi-thread runtime. The default runtime of actix would put all tasks on one thread.
+/// Runs `work` in an actix system on a multi-thread runtime. The default runtime of actix would put
+/// all tasks on one thread.
 fn block_on_threads<F: Future>(threads: usize, work: F) -> anyhow::Result<F::Output> {
     // Boxed, so that the runtime's code is not monomorphised for each command.
     let work: Pin<Box<dyn Future<Output = F::Output> + '_>> = Box::pin(work);

@@ -1,4 +1,5 @@
-//! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which overrides the file.
+//! Settings of `lote coordinator` and `lote worker`. Flags override the environment, which
+//! overrides the file.
 
 use crate::folder;
 use crate::settings::{self, read_file};
@@ -50,21 +51,24 @@ pub struct CoordinatorArguments {
     /// Address for machines that join [default: the IP address of --p2p-bind, port 11012]
     #[arg(long, env = "LOTE_JOIN_BIND")]
     pub join_bind: Option<SocketAddr>,
-    /// Name or address by which others reach this machine [default: the bound address, or that of the default route]
+    /// Name or address by which others reach this machine [default: the bound address, or that of
+    /// the default route]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some clients find the account
-    /// only if it begins with core., as core.lote.example does
+    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN. Some clients
+    /// find the account only if it begins with core., as core.lote.example does
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or * for any; may be
-    /// repeated
+    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
+    /// for any; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
-    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may be repeated
+    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may
+    /// be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
-    /// Present address of another coordinator, if all have moved: 10.0.0.7, b.example:11010; may be repeated
+    /// Present address of another coordinator, if all have moved: 10.0.0.7, b.example:11010; may be
+    /// repeated
     #[arg(long, env = "LOTE_PEER", value_delimiter = ',')]
     pub peer: Vec<String>,
     /// Find other members on the local network by multicast, if addresses have changed
@@ -73,10 +77,12 @@ pub struct CoordinatorArguments {
     /// Serve Batch and Blob to other machines over plain HTTP.
     #[arg(long, env = "LOTE_INSECURE_HTTP", value_parser = clap::builder::BoolishValueParser::new())]
     pub insecure_http: bool,
-    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
+    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
+    /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Shell command that runs when the first line of `lote status` changes, with that line in LOTE_STATUS
+    /// Shell command that runs when the first line of `lote status` changes, with that line in
+    /// LOTE_STATUS
     #[arg(long, env = "LOTE_STATUS_COMMAND", value_name = "COMMAND")]
     pub status_command: Option<String>,
 }
@@ -86,7 +92,8 @@ pub struct WorkerArguments {
     /// Settings file (TOML); the keys are the long flags with `_`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Data folder: identity, nodes, files of tasks [default: ~/.local/state/lote/worker-HOSTNAME; for root /var/lib/lote-worker]
+    /// Data folder: identity, nodes, files of tasks [default: ~/.local/state/lote/worker-HOSTNAME;
+    /// for root /var/lib/lote-worker]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
     /// Join the cluster of this token (`lote up --allow-join`, `lote token create`); needed once.
@@ -107,19 +114,23 @@ pub struct WorkerArguments {
     /// Label by which jobs can choose this host: fast, or gpu=a100; may be repeated
     #[arg(long, env = "LOTE_LABEL", value_delimiter = ',')]
     pub label: Vec<String>,
-    /// Address at which other workers fetch large files from this one [default: any free port of every interface]
+    /// Address at which other workers fetch large files from this one [default: any free port of
+    /// every interface]
     #[arg(long, env = "LOTE_P2P_BIND")]
     pub p2p_bind: Option<SocketAddr>,
-    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default: 11100-11999]
+    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
+    /// 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
-    /// IP address at which the other machines of a job reach this one [default: its address on the route to the coordinators]
+    /// IP address at which the other machines of a job reach this one [default: its address on the
+    /// route to the coordinators]
     #[arg(long, env = "LOTE_ADVERTISE")]
     pub advertise: Option<String>,
     /// Find other members on the local network by multicast, if addresses have changed
     #[arg(long, env = "LOTE_DISCOVER", value_parser = clap::builder::BoolishValueParser::new())]
     pub discover: bool,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
+    /// jobs from Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
     /// Size of the cache of downloaded files, in MiB [default: a tenth of the disk, 1024 to 20480]
@@ -131,29 +142,33 @@ pub struct WorkerArguments {
     /// Limit for downloads of large files, in Mbit/s [default: no limit]
     #[arg(long, env = "LOTE_DOWNLOAD_MBIT", value_parser = clap::value_parser!(u64).range(1..))]
     pub download_mbit: Option<u64>,
-    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the worker's user. `people`: the submitter, for
-    /// jobs from a trusted machine (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine, and
-    /// administrators are root [default: own if the worker is root, else worker]
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the
+    /// worker's user. `people`: the submitter, for jobs from a trusted machine
+    /// (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine,
+    /// and administrators are root [default: own if the worker is root, else worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at this port [default: off;
-    /// port 22 if none is given]
+    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
+    /// this port [default: off; port 22 if none is given]
     #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
     pub node_users: Option<u16>,
-    /// Shell command that checks this machine; if it fails, the machine is drained until it has passed three times in a row
+    /// Shell command that checks this machine; if it fails, the machine is drained until it has
+    /// passed three times in a row
     #[arg(long, env = "LOTE_HEALTH_CHECK", value_name = "COMMAND")]
     pub health_check: Option<String>,
     /// Seconds between two health checks [default: 60]
     #[arg(long, env = "LOTE_HEALTH_CHECK_SECONDS", value_name = "SECONDS")]
     pub health_check_seconds: Option<NonZeroU32>,
-    /// Shell command that runs before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER; if it fails, the machine is drained and the
-    /// task starts elsewhere
+    /// Shell command that runs before each task, with LOTE_JOB_NUMBER and LOTE_JOB_OWNER; if it
+    /// fails, the machine is drained and the task starts elsewhere
     #[arg(long, env = "LOTE_PROLOG", value_name = "COMMAND")]
     pub prolog: Option<String>,
-    /// Shell command that runs after each task, with the same variables; if it fails, the machine is drained
+    /// Shell command that runs after each task, with the same variables; if it fails, the machine
+    /// is drained
     #[arg(long, env = "LOTE_EPILOG", value_name = "COMMAND")]
     pub epilog: Option<String>,
-    /// Shell command by which `lote host reboot` reboots this machine, such as `systemctl reboot` [default: none, so reboots are refused]
+    /// Shell command by which `lote host reboot` reboots this machine, such as `systemctl reboot`
+    /// [default: none, so reboots are refused]
     #[arg(long, env = "LOTE_REBOOT_COMMAND", value_name = "COMMAND")]
     pub reboot_command: Option<String>,
 }
@@ -271,7 +286,10 @@ impl CoordinatorSettings {
 /// The settings for chunk maintenance with this grace period.
 pub fn storage(grace_seconds: Option<u64>) -> anyhow::Result<upkeep::Settings> {
     let seconds = grace_seconds.unwrap_or(upkeep::GRACE.as_secs());
-    ensure!((1..=31_536_000).contains(&seconds), "--storage-grace-seconds {seconds} must be 1 to 31536000");
+    ensure!(
+        (1..=31_536_000).contains(&seconds),
+        "--storage-grace-seconds {seconds} must be 1 to 31536000"
+    );
     Ok(upkeep::Settings::of_grace(Duration::from_secs(seconds)))
 }
 
@@ -287,22 +305,28 @@ fn peer_address(text: &str) -> anyhow::Result<Multiaddr> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     match port {
         Some(port) if settings::is_host(host) => Ok(multiaddr(host, port)),
-        _ => bail!("--peer {text} is no address; give HOST or HOST:PORT, e.g. 10.0.0.7:{}", P2P_BIND.port()),
+        _ => bail!(
+            "--peer {text} is no address; give HOST or HOST:PORT, e.g. 10.0.0.7:{}",
+            P2P_BIND.port()
+        ),
     }
 }
 
-/// The default data folder of a coordinator. A joining coordinator never uses a folder that `lote up` created, because joining would
-/// replace that folder's account.
+/// The default data folder of a coordinator. A joining coordinator never uses a folder that
+/// `lote up` created, because joining would replace that folder's account.
 fn nearest_cluster() -> Option<PathBuf> {
     Some(data_dir::find(data_dir::NEAREST.into())).filter(|folder| data_dir::is_member(folder))
 }
 
-/// The default data folder of a worker. Fails unless the worker has joined or is joining, so that a mistaken start creates no folder.
+/// The default data folder of a worker. Fails unless the worker has joined or is joining, so that a
+/// mistaken start creates no folder.
 fn worker_folder(joins: bool) -> anyhow::Result<PathBuf> {
-    let folder = folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
+    let folder =
+        folder::of_worker().context("HOME is not set; choose a data folder with --data-dir")?;
     ensure!(
         joins || data_dir::is_member(&folder),
-        "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with --data-dir",
+        "{} belongs to no cluster; join one with --join TOKEN, or choose another folder with \
+         --data-dir",
         folder.display()
     );
     Ok(folder)
@@ -319,7 +343,8 @@ impl CoordinatorArguments {
         let peers = if self.peer.is_empty() { file.peer.unwrap_or_default() } else { self.peer };
         let data_dir = self.data_dir.or(file.data_dir).or_else(nearest_cluster);
         let data_dir = data_dir.context(
-            "no .lote here belongs to a cluster; run `lote init`, or choose a folder with --data-dir",
+            "no .lote here belongs to a cluster; run `lote init`, or choose a folder with \
+             --data-dir",
         )?;
         let settings = CoordinatorSettings {
             data_dir,
@@ -329,11 +354,17 @@ impl CoordinatorArguments {
             batch_bind,
             blob_bind,
             p2p_bind,
-            join_bind: self.join_bind.or(file.join_bind).unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
+            join_bind: self
+                .join_bind
+                .or(file.join_bind)
+                .unwrap_or(SocketAddr::new(p2p_bind.ip(), JOIN_PORT)),
             advertise: self.advertise.or(file.advertise),
             domain: self.domain.or(file.domain),
             origins: settings::origins(self.allow_origin, file.allow_origin)?,
-            certificate_names: settings::certificate_names(self.certificate_name, file.certificate_name)?,
+            certificate_names: settings::certificate_names(
+                self.certificate_name,
+                file.certificate_name,
+            )?,
             peers: peers.iter().map(|peer| peer_address(peer)).collect::<anyhow::Result<_>>()?,
             discover: self.discover || file.discover.unwrap_or(false),
             https: !on_this_machine && !insecure,
@@ -342,7 +373,8 @@ impl CoordinatorArguments {
         };
         let binds = [batch_bind, blob_bind, p2p_bind, settings.join_bind];
         let fixed = binds.iter().filter(|bind| bind.port() != 0);
-        let distinct: std::collections::BTreeSet<u16> = fixed.clone().map(SocketAddr::port).collect();
+        let distinct: std::collections::BTreeSet<u16> =
+            fixed.clone().map(SocketAddr::port).collect();
         ensure!(distinct.len() == fixed.count(), "the four ports must differ: {binds:?}");
         Ok(settings)
     }
@@ -391,11 +423,23 @@ impl WorkerArguments {
         };
         let cores = settings.cores.unwrap_or(1);
         ensure!((1..=65_536).contains(&cores), "--cores {cores} must be 1 to 65536");
-        for (option, mbit) in [("upload", settings.upload_mbit), ("download", settings.download_mbit)] {
-            ensure!(mbit != Some(0), "--{option}-mbit 0 would let nothing pass; leave it out for no limit");
+        for (option, mbit) in
+            [("upload", settings.upload_mbit), ("download", settings.download_mbit)]
+        {
+            ensure!(
+                mbit != Some(0),
+                "--{option}-mbit 0 would let nothing pass; leave it out for no limit"
+            );
         }
-        ensure!(settings.memory_mib != Some(0), "--memory 0 leaves nothing for tasks; it is in MiB");
-        ensure!(settings.grace_ms <= 60_000, "--grace-seconds {} must be 0 to 60", settings.grace_ms / 1000);
+        ensure!(
+            settings.memory_mib != Some(0),
+            "--memory 0 leaves nothing for tasks; it is in MiB"
+        );
+        ensure!(
+            settings.grace_ms <= 60_000,
+            "--grace-seconds {} must be 0 to 60",
+            settings.grace_ms / 1000
+        );
         Ok(settings)
     }
 }
@@ -421,10 +465,15 @@ mod tests {
     fn flags_beat_the_file_and_the_join_port_follows() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lote.toml");
-        std::fs::write(&path, "name = 'n'\np2p_bind = '10.0.0.1:7'\nadvertise = 'a.example'\n").unwrap();
-        let given = CoordinatorArguments { config: Some(path), name: Some("m".to_owned()), ..arguments() };
+        std::fs::write(&path, "name = 'n'\np2p_bind = '10.0.0.1:7'\nadvertise = 'a.example'\n")
+            .unwrap();
+        let given =
+            CoordinatorArguments { config: Some(path), name: Some("m".to_owned()), ..arguments() };
         let settings = given.resolve().unwrap();
-        assert_eq!((settings.name.as_deref(), settings.advertise.as_deref()), (Some("m"), Some("a.example")));
+        assert_eq!(
+            (settings.name.as_deref(), settings.advertise.as_deref()),
+            (Some("m"), Some("a.example"))
+        );
         assert_eq!(settings.join_bind, "10.0.0.1:11012".parse().unwrap());
     }
 
@@ -441,10 +490,13 @@ mod tests {
             ("http://b.example", None),
             ("", None),
         ] {
-            let settings = CoordinatorArguments { peer: vec![given.to_owned()], ..arguments() }.resolve();
+            let settings =
+                CoordinatorArguments { peer: vec![given.to_owned()], ..arguments() }.resolve();
             let peers = settings.map(|settings| settings.peers);
             match expected {
-                Some(expected) => assert_eq!(peers.unwrap(), [expected.parse().unwrap()], "{given}"),
+                Some(expected) => {
+                    assert_eq!(peers.unwrap(), [expected.parse().unwrap()], "{given}")
+                }
                 None => assert!(peers.unwrap_err().to_string().contains("HOST:PORT"), "{given}"),
             }
         }
@@ -452,10 +504,18 @@ mod tests {
 
     #[test]
     fn nonsense_is_named() {
-        let twice =
-            CoordinatorArguments { join_bind: Some("127.0.0.1:11000".parse().unwrap()), ..arguments() };
+        let twice = CoordinatorArguments {
+            join_bind: Some("127.0.0.1:11000".parse().unwrap()),
+            ..arguments()
+        };
         assert!(twice.resolve().unwrap_err().to_string().contains("must differ"));
-        assert!(CoordinatorArguments::default().resolve().unwrap_err().to_string().contains("--data-dir"));
+        assert!(
+            CoordinatorArguments::default()
+                .resolve()
+                .unwrap_err()
+                .to_string()
+                .contains("--data-dir")
+        );
         let worker = WorkerArguments { data_dir: Some("d".into()), ..WorkerArguments::default() };
         assert!(worker.clone().resolve().is_ok());
         let none = WorkerArguments { cores: Some(0), ..worker };

@@ -22,7 +22,8 @@ pub fn keeper_folders() -> impl Iterator<Item = PathBuf> {
     processes.filter_map(|process| keeper_folder(&process.path()))
 }
 
-/// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases have one.
+/// The folder of a process that runs as `lote keeper --dir FOLDER`. The workers of all releases
+/// have one.
 pub fn keeper_folder(process: &Path) -> Option<PathBuf> {
     let mut arguments = String::new();
     fs::File::open(process.join("cmdline"))

@@ -1,4 +1,5 @@
-//! `lote recover`: builds a single-coordinator cluster from the best state left in a folder that is damaged or has lost its quorum.
+//! `lote recover`: builds a single-coordinator cluster from the best state left in a folder that is
+//! damaged or has lost its quorum.
 
 use anyhow::{Context, bail};
 use lote_coordinator::replication::recover::{Recovery, force_single};
@@ -25,13 +26,15 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let folder = if inner.is_dir() { inner } else { arguments.data_dir };
     if !arguments.force_single {
         bail!(
-            "recovering {} makes it a cluster of one with what it has: writes that only other coordinators have, or \
-             that are damaged here, are lost, and the other coordinators must never run again. If one of them is \
-             sound, recover that one or let this machine join anew. To go on: --force-single",
+            "recovering {} makes it a cluster of one with what it has: writes that only other \
+             coordinators have, or that are damaged here, are lost, and the other coordinators \
+             must never run again. If one of them is sound, recover that one or let this machine \
+             join anew. To go on: --force-single",
             folder.display()
         );
     }
-    let recovery = force_single(&folder).with_context(|| format!("recovering {}", folder.display()))?;
+    let recovery =
+        force_single(&folder).with_context(|| format!("recovering {}", folder.display()))?;
     match arguments.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&as_json(&recovery))?),
         Output::Text => println!("{}", as_text(&recovery)),
@@ -52,10 +55,13 @@ fn as_json(recovery: &Recovery) -> serde_json::Value {
 }
 
 fn as_text(recovery: &Recovery) -> String {
-    let mut lines: Vec<String> = recovery.flaws.iter().map(|flaw| format!("found: {flaw}")).collect();
+    let mut lines: Vec<String> =
+        recovery.flaws.iter().map(|flaw| format!("found: {flaw}")).collect();
     let index = recovery.index.map_or("nothing".to_owned(), |index| format!("entry {index}"));
     if recovery.unchanged {
-        lines.push(format!("sound, a cluster of one already: state up to {index}; nothing was changed"));
+        lines.push(format!(
+            "sound, a cluster of one already: state up to {index}; nothing was changed"
+        ));
         return lines.join("\n");
     }
     lines.push(format!("the state reaches {index}, made from {} and the log", recovery.source));
@@ -64,11 +70,16 @@ fn as_text(recovery: &Recovery) -> String {
         (Some(known), index) => {
             let first = index.map_or(0, |index| index + 1);
             format!(
-                "lost: entries {first} to {known}, and any after that which stood only in what is damaged"
+                "lost: entries {first} to {known}, and any after that which stood only in what is \
+                 damaged"
             )
         }
-        (None, _) if recovery.flaws.is_empty() => "nothing that this folder knows of is lost".to_owned(),
-        (None, _) => "nothing is known to be lost; what stood only in what is damaged would be".to_owned(),
+        (None, _) if recovery.flaws.is_empty() => {
+            "nothing that this folder knows of is lost".to_owned()
+        }
+        (None, _) => {
+            "nothing is known to be lost; what stood only in what is damaged would be".to_owned()
+        }
     });
     lines.push(format!("it is member {} now, alone; start it as usual", recovery.member));
     lines.push("what was there before is in `replaced` until the next recovery".to_owned());

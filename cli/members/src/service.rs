@@ -1,7 +1,8 @@
 //! `lote service`: runs Lote under systemd.
 //!
-//! For root, `survey` looks at the machine, `plan` decides the steps, and `execute` takes them; `--dry-run` only prints them. Each
-//! run starts from what it finds, so a second run completes an interrupted one. For other users, see `personal`.
+//! For root, `survey` looks at the machine, `plan` decides the steps, and `execute` takes them;
+//! `--dry-run` only prints them. Each run starts from what it finds, so a second run completes an
+//! interrupted one. For other users, see `personal`.
 
 mod execute;
 mod invite;
@@ -25,7 +26,8 @@ use survey::Survey;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Service {
-    /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user: start your personal queue at boot.
+    /// As root: create a lab on this machine, or join one (`lote docs sharing`). As another user:
+    /// start your personal queue at boot.
     Install(InstallArguments),
     /// Print the line that adds machines to the lab.
     Invite(invite::Arguments),
@@ -48,7 +50,8 @@ pub struct InstallArguments {
     /// Join the cluster of this token, as a worker or as a coordinator, whichever the token is for
     #[arg(long, env = "LOTE_JOIN", value_name = "TOKEN")]
     join: Option<String>,
-    /// Name or address by which other machines reach this one [default: as for `lote coordinator` and `lote worker`]
+    /// Name or address by which other machines reach this one [default: as for `lote coordinator`
+    /// and `lote worker`]
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
     /// Do not link sbatch and Slurm's other commands into /usr/local/bin
@@ -77,10 +80,12 @@ pub fn main(command: Service) -> anyhow::Result<ExitCode> {
 }
 
 fn install(arguments: InstallArguments) -> anyhow::Result<()> {
-    let token = secret_arguments::take_token(arguments.join)?.as_deref().map(Token::parse).transpose()?;
+    let token =
+        secret_arguments::take_token(arguments.join)?.as_deref().map(Token::parse).transpose()?;
     ensure!(
         arguments.up_options.is_empty(),
-        "options after `--` are for a personal queue; those of a lab go into /etc/default/lote-coordinator and /etc/default/lote-worker"
+        "options after `--` are for a personal queue; those of a lab go into \
+         /etc/default/lote-coordinator and /etc/default/lote-worker"
     );
     if let Some(host) = &arguments.advertise {
         ensure!(
@@ -91,7 +96,8 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
 
     let _lock = system::lock()?;
     let survey = Survey::take()?;
-    let request = InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
+    let request =
+        InstallRequest { token, advertise: arguments.advertise, links_slurm: !arguments.no_slurm };
     let plan = plan::install(&survey, &request)?;
     for note in &plan.notes {
         eprintln!("lote: {note}");
@@ -105,7 +111,9 @@ fn install(arguments: InstallArguments) -> anyhow::Result<()> {
     if plan.creates_cluster {
         invite::print(Path::new(lote_client::data_dir::OF_SERVICE), false)?;
     } else if request.token.is_none() {
-        println!("`lote service invite` on a coordinator's machine prints the line that adds machines.");
+        println!(
+            "`lote service invite` on a coordinator's machine prints the line that adds machines."
+        );
     }
     Ok(())
 }
@@ -114,7 +122,8 @@ fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let _lock = system::lock()?;
     take_steps(&plan::uninstall(&survey::Installation::find()?), dry_run)?;
     println!(
-        "The program, its settings, the user {}, {} and {} stay. `lote service install` starts Lote again.",
+        "The program, its settings, the user {}, {} and {} stay. `lote service install` starts \
+         Lote again.",
         layout::USER,
         layout::DATA,
         layout::BACKUPS

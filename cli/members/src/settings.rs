@@ -22,13 +22,15 @@ const DEFAULT_GRACE_SECONDS: u64 = 5;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub struct UpArguments {
-    /// Run in the background until `lote down`. A cluster that this creates is your personal queue (`lote docs workstation`)
+    /// Run in the background until `lote down`. A cluster that this creates is your personal queue
+    /// (`lote docs workstation`)
     #[arg(short, long, conflicts_with = "command")]
     pub detach: bool,
     /// Set for the process that --detach starts.
     #[arg(long, hide = true, requires = "detach")]
     pub background: bool,
-    /// With --detach: from now on, do not give all your variables to the jobs of your personal queue
+    /// With --detach: from now on, do not give all your variables to the jobs of your personal
+    /// queue
     #[arg(long, requires = "detach")]
     pub no_export_all: bool,
     /// With --detach: undo --no-export-all
@@ -37,22 +39,27 @@ pub struct UpArguments {
     /// Settings file (TOML); the keys are the long flags with `_`.
     #[arg(long, env = "LOTE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Data folder [default: ./.lote; with --detach the nearest .lote, or else ~/.local/state/lote/queue-MACHINE]
+    /// Data folder [default: ./.lote; with --detach the nearest .lote, or else
+    /// ~/.local/state/lote/queue-MACHINE]
     #[arg(long, env = "LOTE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Let other machines join as workers, and print the line to run there. No new task runs as root, unless --task-users allows it
+    /// Let other machines join as workers, and print the line to run there. No new task runs as
+    /// root, unless --task-users allows it
     #[arg(long, env = "LOTE_ALLOW_JOIN", value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_join: bool,
-    /// With --allow-join: name or address by which other machines reach this one [default: that of the default route]
+    /// With --allow-join: name or address by which other machines reach this one [default: that of
+    /// the default route]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
-    /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free [default: 11012]
+    /// With --allow-join: TLS port for machines that join and for their tasks, 0 = any free
+    /// [default: 11012]
     #[arg(long, env = "LOTE_JOIN_PORT")]
     pub join_port: Option<u16>,
     /// Worker hosts in this process [default: 2; 1 in a personal queue]
     #[arg(long, env = "LOTE_WORKERS")]
     pub workers: Option<u32>,
-    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node sizes fit [default: 64; the machine's in a personal queue]
+    /// Total cores that the workers offer to pools; may exceed the machine's, so that cloud node
+    /// sizes fit [default: 64; the machine's in a personal queue]
     #[arg(long, env = lote_worker::machine::unless_in_task("LOTE_CORES"))]
     pub cores: Option<u32>,
     /// GPUs to offer [default: all GPUs found]
@@ -64,53 +71,61 @@ pub struct UpArguments {
     /// Port of the Blob interface, 0 = any free [default: 11001]
     #[arg(long, env = "LOTE_BLOB_PORT")]
     pub blob_port: Option<u16>,
-    /// Serve Batch and Blob over HTTPS, with a certificate authority in the data folder. `DefaultAzureCredential` needs it
+    /// Serve Batch and Blob over HTTPS, with a certificate authority in the data folder.
+    /// `DefaultAzureCredential` needs it
     #[arg(long, env = "LOTE_TLS", value_parser = clap::builder::BoolishValueParser::new())]
     pub tls: bool,
-    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which have to lead to this machine. Some
-    /// clients find the account only if it begins with core., as core.lote.example does [default: localhost]
+    /// Domain for names as in Azure: ACCOUNT.blob.DOMAIN and ACCOUNT.batch.DOMAIN, which have to
+    /// lead to this machine. Some clients find the account only if it begins with core., as
+    /// core.lote.example does [default: localhost]
     #[arg(long, env = "LOTE_DOMAIN")]
     pub domain: Option<String>,
-    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or * for any; may be
-    /// repeated
+    /// Allow web pages of this origin to use Batch and Blob (CORS): https://dashboard.example, or *
+    /// for any; may be repeated
     #[arg(long, env = "LOTE_ALLOW_ORIGIN", value_name = "ORIGIN", value_delimiter = ',')]
     pub allow_origin: Vec<String>,
-    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may be repeated
+    /// Further name or address for the certificate of HTTPS, such as that of a load balancer; may
+    /// be repeated
     #[arg(long, env = "LOTE_CERTIFICATE_NAME", value_name = "NAME", value_delimiter = ',')]
     pub certificate_name: Vec<String>,
     /// Port between coordinator and workers [default: any free; 11010 with --allow-join]
     #[arg(long, env = "LOTE_P2P_PORT")]
     pub p2p_port: Option<u16>,
-    /// Seconds that a worker may be cut off before it ends tasks that have `--if-cut-off stop` (`lote docs outages`), 2 to 3600 [default:
-    /// 60]
+    /// Seconds that a worker may be cut off before it ends tasks that have `--if-cut-off stop`
+    /// (`lote docs outages`), 2 to 3600 [default: 60]
     #[arg(long, env = "LOTE_LEASE_SECONDS")]
     pub lease_seconds: Option<u64>,
-    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for jobs from Slurm's commands]
+    /// Seconds between SIGTERM and SIGKILL when a task is ended, 0 to 60 [default: 5, and 30 for
+    /// jobs from Slurm's commands]
     #[arg(long, env = "LOTE_GRACE_SECONDS")]
     pub grace_seconds: Option<u64>,
-    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for tests [default: 3600]
+    /// Seconds before the content of deleted files is removed from disk; use less than 600 only for
+    /// tests [default: 3600]
     #[arg(long, env = "LOTE_STORAGE_GRACE_SECONDS")]
     pub storage_grace_seconds: Option<u64>,
-    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the worker's user. `people`: the submitter, for
-    /// jobs from a trusted machine (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine, and
-    /// administrators are root [default: own if the worker is root, else worker]
+    /// Users that tasks run as. `own`: separate unprivileged users for each pool. `worker`: the
+    /// worker's user. `people`: the submitter, for jobs from a trusted machine
+    /// (`lote docs security`), otherwise as `own`. `machine`: pools may name users of the machine,
+    /// and administrators are root [default: own if the worker is root, else worker]
     #[arg(long, env = "LOTE_TASK_USERS")]
     pub task_users: Option<TaskUsers>,
-    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at this port [default: off;
-    /// port 22 if none is given]
+    /// Allow programs to create users who may log in to nodes, through the machine's SSH server at
+    /// this port [default: off; port 22 if none is given]
     #[arg(long, env = "LOTE_NODE_USERS", value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "22")]
     pub node_users: Option<u16>,
-    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default: 11100-11999]
+    /// TCP ports at which the machines of a job reach each other, for `srun` and MPI [default:
+    /// 11100-11999]
     #[arg(long, env = PortRange::VARIABLE, value_name = "FIRST-LAST")]
     pub step_ports: Option<PortRange>,
     /// File to write once the cluster is ready, with the content of `lote.env`; removed at the end
     #[arg(long, env = "LOTE_READY_FILE")]
     pub ready_file: Option<PathBuf>,
-    /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the cluster's own log
+    /// Keep logs in this folder: the output of tasks, including those of deleted jobs, and the
+    /// cluster's own log
     #[arg(long, value_name = "FOLDER", requires = "command")]
     pub keep_logs: Option<PathBuf>,
-    /// Run this command with the cluster's settings in its environment, and exit with its code. The cluster is temporary,
-    /// on free ports, unless options say otherwise
+    /// Run this command with the cluster's settings in its environment, and exit with its code. The
+    /// cluster is temporary, on free ports, unless options say otherwise
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }
@@ -203,7 +218,10 @@ impl UpArguments {
     }
 
     /// `choose_port` gets the usual number of each port that the user has not set.
-    pub(crate) fn resolve_with_ports(self, choose_port: impl Fn(u16) -> u16) -> anyhow::Result<UpSettings> {
+    pub(crate) fn resolve_with_ports(
+        self,
+        choose_port: impl Fn(u16) -> u16,
+    ) -> anyhow::Result<UpSettings> {
         let file: File = self.config.as_deref().map(read_file).transpose()?.unwrap_or_default();
         let allows_join = self.allow_join || file.allow_join.unwrap_or(false);
         let advertise = self.advertise.or(file.advertise);
@@ -238,7 +256,10 @@ impl UpArguments {
                 .batch_port
                 .or(file.batch_port)
                 .unwrap_or_else(|| choose_port(DEFAULT_BATCH_PORT)),
-            blob_port: self.blob_port.or(file.blob_port).unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
+            blob_port: self
+                .blob_port
+                .or(file.blob_port)
+                .unwrap_or_else(|| choose_port(DEFAULT_BLOB_PORT)),
             tls: self.tls || file.tls.unwrap_or(false),
             domain: self.domain.or(file.domain),
             origins: origins(self.allow_origin, file.allow_origin)?,
@@ -268,7 +289,11 @@ impl UpArguments {
             node_users: self.node_users.or(file.node_users),
             step_ports: self.step_ports.or(file.step_ports).unwrap_or_default(),
             ready_file: self.ready_file.or(file.ready_file),
-            kept_logs: self.keep_logs.map(std::path::absolute).transpose().context("--keep-logs")?,
+            kept_logs: self
+                .keep_logs
+                .map(std::path::absolute)
+                .transpose()
+                .context("--keep-logs")?,
         };
         settings.check()?;
         Ok(settings)
@@ -306,7 +331,11 @@ impl UpSettings {
     }
 
     fn check(&self) -> anyhow::Result<()> {
-        anyhow::ensure!((1..=64).contains(&self.workers), "--workers {} must be 1 to 64", self.workers);
+        anyhow::ensure!(
+            (1..=64).contains(&self.workers),
+            "--workers {} must be 1 to 64",
+            self.workers
+        );
         anyhow::ensure!(
             self.cores >= self.workers && self.cores <= 65_536,
             "--cores {} must be at least one per worker ({}) and at most 65536",
@@ -318,7 +347,11 @@ impl UpSettings {
             "--lease-seconds {} must be 2 to 3600",
             self.lease_ms / 1000
         );
-        anyhow::ensure!(self.grace_ms <= 60_000, "--grace-seconds {} must be 0 to 60", self.grace_ms / 1000);
+        anyhow::ensure!(
+            self.grace_ms <= 60_000,
+            "--grace-seconds {} must be 0 to 60",
+            self.grace_ms / 1000
+        );
         if let Some(domain) = &self.domain {
             anyhow::ensure!(
                 is_host(domain) && domain.parse::<IpAddr>().is_err(),
@@ -331,7 +364,8 @@ impl UpSettings {
         );
         if let Some(host) = self.join.as_ref().and_then(|join| join.advertise.as_ref()) {
             anyhow::ensure!(
-                is_host(host) && !host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()),
+                is_host(host)
+                    && !host.parse().is_ok_and(|address: IpAddr| address.is_unspecified()),
                 "--advertise `{host}` must be a name or address of this machine, without a port"
             );
         }
@@ -352,19 +386,24 @@ pub fn origins(given: Vec<String>, of_file: Option<Vec<String>>) -> anyhow::Resu
         let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', ' ']);
         anyhow::ensure!(
             origin == "*" || host.is_some_and(is_host),
-            "--allow-origin `{origin}` must be like https://dashboard.example, without a path, or *"
+            "--allow-origin `{origin}` must be like https://dashboard.example, without a path, or \
+             *"
         );
     }
     Ok(all)
 }
 
 /// Checks and returns the names from the command line, or else from the file.
-pub fn certificate_names(given: Vec<String>, of_file: Option<Vec<String>>) -> anyhow::Result<Vec<String>> {
+pub fn certificate_names(
+    given: Vec<String>,
+    of_file: Option<Vec<String>>,
+) -> anyhow::Result<Vec<String>> {
     let all = if given.is_empty() { of_file.unwrap_or_default() } else { given };
     for name in &all {
         anyhow::ensure!(
             is_host(name.strip_prefix("*.").unwrap_or(name)),
-            "--certificate-name `{name}` must be a name or an address, without a port: lb.example, 10.0.0.9"
+            "--certificate-name `{name}` must be a name or an address, without a port: \
+             lb.example, 10.0.0.9"
         );
     }
     Ok(all)
@@ -372,14 +411,16 @@ pub fn certificate_names(given: Vec<String>, of_file: Option<Vec<String>>) -> an
 
 /// Whether this may be the name or the address of a machine.
 pub fn is_host(text: &str) -> bool {
-    let is_name = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_name =
+        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     is_name || text.parse::<IpAddr>().is_ok()
 }
 
 /// Reads a settings file; an unknown key is an error.
 pub fn read_file<T: serde::de::DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     let text = lote_client::text::read(path)?;
-    toml::from_str(&text).with_context(|| format!("{} is not a settings file of lote", path.display()))
+    toml::from_str(&text)
+        .with_context(|| format!("{} is not a settings file of lote", path.display()))
 }
 
 #[cfg(test)]
@@ -391,9 +432,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lote.toml");
         std::fs::write(&path, "workers = 3\nbatch_port = 12000\n").unwrap();
-        let arguments = UpArguments { config: Some(path), workers: Some(5), ..UpArguments::default() };
+        let arguments =
+            UpArguments { config: Some(path), workers: Some(5), ..UpArguments::default() };
         let settings = arguments.resolve().unwrap();
-        assert_eq!((settings.workers, settings.batch_port, settings.blob_port), (5, 12_000, 11_001));
+        assert_eq!(
+            (settings.workers, settings.batch_port, settings.blob_port),
+            (5, 12_000, 11_001)
+        );
     }
 
     #[test]
@@ -409,7 +454,8 @@ mod tests {
         assert!(with(|a| a.lease_seconds = Some(1)).contains("--lease-seconds 1"));
         assert!(with(|a| a.certificate_name = vec!["lb.example".to_owned()]).contains("--tls"));
         assert!(
-            with(|a| a.domain = Some("lote.example:443".to_owned())).contains("--domain `lote.example:443`")
+            with(|a| a.domain = Some("lote.example:443".to_owned()))
+                .contains("--domain `lote.example:443`")
         );
         assert!(with(|a| a.domain = Some("10.0.0.1".to_owned())).contains("--domain `10.0.0.1`"));
         for name in ["lb.example:443", "https://lb.example", "", "*"] {

@@ -1,5 +1,6 @@
-//! `lote sim`: starts the simulator, a separate program next to `lote`. Few users need it and it takes minutes to compile, so a source
-//! build compiles it on first use. `lote` itself lists the scenarios, and replays job logs, which needs only the scheduler.
+//! `lote sim`: starts the simulator, a separate program next to `lote`. Few users need it and it
+//! takes minutes to compile, so a source build compiles it on first use. `lote` itself lists the
+//! scenarios, and replays job logs, which needs only the scheduler.
 
 mod log;
 mod page;
@@ -48,7 +49,8 @@ fn become_simulator() -> anyhow::Result<ExitCode> {
     Err(error).with_context(|| format!("could not start {}", beside.display()))
 }
 
-/// Builds the simulator. In a checkout cargo runs every time, because only cargo knows whether the source has changed.
+/// Builds the simulator. In a checkout cargo runs every time, because only cargo knows whether the
+/// source has changed.
 fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> anyhow::Result<()> {
     let mut command = Command::new("cargo");
     command.current_dir(source);
@@ -59,7 +61,8 @@ fn build(source: &Path, checkout: Option<(PathBuf, String)>, wanted: &Path) -> a
             .arg(target),
         // `cargo install` puts programs into the folder `bin` of a root.
         None => {
-            let root = wanted.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
+            let root =
+                wanted.parent().filter(|folder| folder.ends_with("bin")).and_then(Path::parent);
             let root = root.with_context(|| {
                 format!(
                     "{} is missing: `cargo install --path {}` makes it",

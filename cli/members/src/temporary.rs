@@ -1,7 +1,7 @@
 //! Data folders of temporary clusters.
 //!
-//! A killed process leaves its folder behind, with a key in it. The user's next run recognises such a folder by its unlocked marker file,
-//! and removes it.
+//! A killed process leaves its folder behind, with a key in it. The user's next run recognises such
+//! a folder by its unlocked marker file, and removes it.
 
 use anyhow::{Context, anyhow, bail};
 use lote_worker::removal::remove_tree;
@@ -35,14 +35,16 @@ impl Temporary {
     pub fn create() -> anyhow::Result<Temporary> {
         let place = std::env::temp_dir();
         let folder = tempfile::Builder::new().prefix(PREFIX).tempdir_in(&place);
-        let folder =
-            folder.with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
-        // Lock the marker before giving it its final name, so that no other run mistakes this folder for abandoned.
+        let folder = folder
+            .with_context(|| format!("making a folder for the cluster in {}", place.display()))?;
+        // Lock the marker before giving it its final name, so that no other run mistakes this
+        // folder for abandoned.
         let new = folder.path().join("temporary.new");
         let mark = folder.path().join(MARK);
         let lock = lock_new(&new).and_then(|lock| fs::rename(&new, &mark).map(|()| lock));
         let lock = lock.with_context(|| format!("locking {}", mark.display()))?;
-        let sweeper = thread::Builder::new().name("sweeper".to_owned()).spawn(move || sweep(&place));
+        let sweeper =
+            thread::Builder::new().name("sweeper".to_owned()).spawn(move || sweep(&place));
         Ok(Temporary { path: folder.keep(), _lock: lock, sweeper: sweeper.ok() })
     }
 

@@ -1,4 +1,5 @@
-//! `lote up`: one coordinator and some workers in this process, over real sockets. Without `--allow-join` all are on loopback.
+//! `lote up`: one coordinator and some workers in this process, over real sockets. Without
+//! `--allow-join` all are on loopback.
 
 use crate::allow_join::{self, Opening};
 use crate::announce::announce;
@@ -46,8 +47,11 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
         return detach::main(&arguments);
     }
 
-    let settings =
-        if is_in_background { detach::enter_background(arguments)? } else { arguments.resolve()? };
+    let settings = if is_in_background {
+        detach::enter_background(arguments)?
+    } else {
+        arguments.resolve()?
+    };
     detach::check_second_cluster(&settings)?;
     if settings.join.is_some() && personal::exports_all(&settings.data_dir)? {
         personal::warn_of_variables("--allow-join", "the machines that join");
@@ -55,15 +59,18 @@ pub fn main(arguments: UpArguments) -> anyhow::Result<ExitCode> {
 
     crate::block_on(async move {
         let mut cluster = Cluster::start(&settings).await?;
-        // Listen for signals before announcing the start, because a script may send a signal at once.
+        // Listen for signals before announcing the start, because a script may send a signal at
+        // once.
         let mut signals = crate::stop::Signals::listen()?;
-        // Outlive a closed terminal. The signal is caught and not ignored, because child processes would inherit that.
+        // Outlive a closed terminal. The signal is caught and not ignored, because child processes
+        // would inherit that.
         let _hangups = signal(SignalKind::hangup())?;
         if let Err(error) = UpProcess::record(&cluster.folder) {
             eprintln!("lote: warning: `lote down` will not find this cluster: {error:#}");
         }
 
-        // Announce the cluster even if its workers cannot connect, because the operator needs `lote.env` to find the cause.
+        // Announce the cluster even if its workers cannot connect, because the operator needs
+        // `lote.env` to find the cause.
         let _ = tokio::time::timeout(CONNECT_WITHIN, cluster.workers_connected()).await;
         cluster.announce().await?;
         let allows_join = settings.join.is_some();
@@ -127,12 +134,15 @@ impl Cluster {
         let account = folder.account()?;
         ensure!(
             !data_dir::is_member(folder.path()),
-            "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator --data-dir {0}`",
+            "{0} belongs to a cluster made by `lote init`; start it with `lote coordinator \
+             --data-dir {0}`",
             folder.path().display()
         );
-        // Delete half-unpacked packages first: they may have filled the disk, and the coordinator cannot start on a full disk.
+        // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
+        // cannot start on a full disk.
         lote_worker::reclaim::clear_unfinished(folder.path());
-        // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers offer to pools.
+        // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers
+        // offer to pools.
         let mut machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
         let is_personal = personal::is_personal(folder.path());
         if is_personal {
@@ -171,9 +181,13 @@ impl Cluster {
             origins: settings.origins.clone(),
         };
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let opening =
-            settings.join.as_ref().map(|join| Opening::prepare(&folder, settings, join)).transpose()?;
-        let p2p_bind = opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
+        let opening = settings
+            .join
+            .as_ref()
+            .map(|join| Opening::prepare(&folder, settings, join))
+            .transpose()?;
+        let p2p_bind =
+            opening.as_ref().map_or(loopback(settings.p2p_port), |opening| opening.p2p_bind);
         let config = CoordinatorConfig {
             data_dir: folder.path().join("coordinator"),
             account_name: account.name.clone(),
@@ -204,8 +218,9 @@ impl Cluster {
             account,
         };
         for (number, (home, identity)) in homes.into_iter().enumerate() {
-            let share =
-                |cores: u32| cores / settings.workers + u32::from((number as u32) < cores % settings.workers);
+            let share = |cores: u32| {
+                cores / settings.workers + u32::from((number as u32) < cores % settings.workers)
+            };
             let mut offered = capacity(share(settings.cores));
             if is_personal {
                 offered.memory_mib = machine.has().memory_mib;
@@ -235,13 +250,18 @@ impl Cluster {
             cluster.workers.push(Worker::start(config).await?);
         }
         if opening.is_some() && rustix::process::geteuid().is_root() {
-            cluster.workers.iter().map(Worker::peer).try_for_each(allow_join::stop_vouching_for_root)?;
+            cluster
+                .workers
+                .iter()
+                .map(Worker::peer)
+                .try_for_each(allow_join::stop_vouching_for_root)?;
             eprintln!("lote: {}", allow_join::root_notice(task_users));
         }
         Ok(cluster)
     }
 
-    /// Waits until the coordinator has a session with each worker, so that a script's first request finds them.
+    /// Waits until the coordinator has a session with each worker, so that a script's first request
+    /// finds them.
     async fn workers_connected(&self) {
         for worker in &self.workers {
             while !self.coordinator.has_session(worker.peer()).await {
@@ -260,8 +280,8 @@ impl Cluster {
         };
         self.env = announce(&self.folder, &self.account, &endpoints, true).await?;
         if let Some(path) = &self.ready_file {
-            let path =
-                std::path::absolute(path).with_context(|| format!("--ready-file {}", path.display()))?;
+            let path = std::path::absolute(path)
+                .with_context(|| format!("--ready-file {}", path.display()))?;
             write_private(&path, &std::fs::read(self.folder.env_path())?)?;
         }
         Ok(())
@@ -281,14 +301,18 @@ impl Cluster {
         println!("  account   {}", self.account.name);
         println!("  console   {}", self.console().await);
         println!("  settings  {}", self.folder.env_path().display());
-        println!("Point a client at it with:  set -a; . {}; set +a", quoted(&self.folder.env_path()));
+        println!(
+            "Point a client at it with:  set -a; . {}; set +a",
+            quoted(&self.folder.env_path())
+        );
         if allows_join {
             allow_join::print_invitation(&self.env).await;
         }
         println!("Stop it with Ctrl-C.");
     }
 
-    /// Tells the user how to open the console. Redirected output gets no sign-in link, because others may read logs.
+    /// Tells the user how to open the console. Redirected output gets no sign-in link, because
+    /// others may read logs.
     async fn console(&self) -> String {
         if std::io::stdout().is_terminal()
             && let Some(path) = self.coordinator.console_link(&self.account.name).await
@@ -313,9 +337,9 @@ impl Cluster {
             futures::future::join_all(workers).await;
             self.coordinator.shutdown().await;
         };
-        tokio::time::timeout(STOP_TIMEOUT, stop)
-            .await
-            .with_context(|| format!("the cluster did not stop within {} s", STOP_TIMEOUT.as_secs()))?;
+        tokio::time::timeout(STOP_TIMEOUT, stop).await.with_context(|| {
+            format!("the cluster did not stop within {} s", STOP_TIMEOUT.as_secs())
+        })?;
         told
     }
 }
@@ -342,7 +366,8 @@ async fn leads_here(name: &str) -> anyhow::Result<()> {
     };
     ensure!(
         !found.is_empty() && elsewhere.is_none(),
-        "--domain: {name} {is}; it has to be this machine, as by the line `127.0.0.1 {name}` in /etc/hosts"
+        "--domain: {name} {is}; it has to be this machine, as by the line `127.0.0.1 {name}` in \
+         /etc/hosts"
     );
     Ok(())
 }
@@ -353,7 +378,8 @@ pub fn worker_home(data_dir: &Path, number: u32) -> PathBuf {
 }
 
 pub(super) fn worker_name(data_dir: &Path, number: u32) -> anyhow::Result<String> {
-    Ok(PersonalQueue::read(data_dir)?.map_or_else(|| format!("worker-{number}"), |queue| queue.machine))
+    Ok(PersonalQueue::read(data_dir)?
+        .map_or_else(|| format!("worker-{number}"), |queue| queue.machine))
 }
 
 pub(super) fn admission(name: String, identity: &Identity) -> Admission {
@@ -368,28 +394,31 @@ pub(super) fn admission(name: String, identity: &Identity) -> Admission {
     }
 }
 
-/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this function only warns if tasks must run as
-/// root.
+/// Chooses the users that tasks run as. A single-machine cluster must work in any folder, so this
+/// function only warns if tasks must run as root.
 fn whom(settings: &UpSettings, folder: &Folder) -> anyhow::Result<TaskUsers> {
     // Other users cannot enter the folder of a personal queue.
     if personal::is_personal(folder.path()) && settings.task_users.is_none() {
         ensure!(
             settings.join.is_none() || !rustix::process::geteuid().is_root(),
-            "--allow-join: the tasks of root's personal queue run as root; if they may, add --task-users worker"
+            "--allow-join: the tasks of root's personal queue run as root; if they may, add \
+             --task-users worker"
         );
         return Ok(TaskUsers::Worker);
     }
 
     let workers = folder.path().join("workers");
     if rustix::process::geteuid().is_root() && settings.task_users != Some(TaskUsers::Worker) {
-        // Separate task users must be able to enter their nodes' folders, whatever the umask was when these folders were created.
+        // Separate task users must be able to enter their nodes' folders, whatever the umask was
+        // when these folders were created.
         for made in [folder.path(), &workers] {
             let_through(made).with_context(|| format!("opening {}", made.display()))?;
         }
     }
     match TaskUsers::choose(settings.task_users, &workers) {
         Err(why) if settings.task_users.is_none() && settings.join.is_some() => bail!(
-            "--allow-join: tasks would run as root, since {why}; if they may be root, add --task-users worker"
+            "--allow-join: tasks would run as root, since {why}; if they may be root, add \
+             --task-users worker"
         ),
         Err(why) if settings.task_users.is_none() => {
             eprintln!("lote: tasks run as root, since {why}");
@@ -410,8 +439,8 @@ fn remove_ready(file: Option<&Path>) -> anyhow::Result<()> {
     }
 }
 
-/// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity, because programs request cloud VM
-/// sizes.
+/// The capacity that an embedded worker offers to pools. It may exceed the machine's real capacity,
+/// because programs request cloud VM sizes.
 fn capacity(cores: u32) -> HostCapacity {
     const MEMORY_MIB_PER_CORE: u64 = 4 * 1024;
     HostCapacity {

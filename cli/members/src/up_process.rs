@@ -9,7 +9,8 @@ use std::path::Path;
 
 const FILE: &str = "process.json";
 
-/// A process id alone could mean another process: after a crash, after a reboot, or on another machine that shares the folder.
+/// A process id alone could mean another process: after a crash, after a reboot, or on another
+/// machine that shares the folder.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpProcess {
     id: i32,

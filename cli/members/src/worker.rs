@@ -1,8 +1,9 @@
 //! `lote worker`: one host of a cluster.
 //!
-//! The first start needs a join token; the worker then saves its identity and its cluster in the data folder. SIGTERM ends this process and
-//! leaves the tasks to the keeper (their supervisor process), so that the next worker process adopts them, as in an upgrade. Ctrl-C also
-//! ends the tasks, and so does SIGTERM while systemd shuts the machine down.
+//! The first start needs a join token; the worker then saves its identity and its cluster in the
+//! data folder. SIGTERM ends this process and leaves the tasks to the keeper (their supervisor
+//! process), so that the next worker process adopts them, as in an upgrade. Ctrl-C also ends the
+//! tasks, and so does SIGTERM while systemd shuts the machine down.
 
 use crate::cluster::{self, SavedWorker};
 use crate::discover;
@@ -37,19 +38,25 @@ const CORES_PER_THREAD: usize = 8;
 pub fn main(mut arguments: WorkerArguments) -> anyhow::Result<ExitCode> {
     arguments.join = secret_arguments::take_token(arguments.join)?;
     let settings = arguments.resolve()?;
-    // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly wake each other.
+    // Leave the cores to the tasks. One thread handles several Gbit/s, and extra threads mostly
+    // wake each other.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     crate::block_on_threads(cores.div_ceil(CORES_PER_THREAD), run(settings, None))?
 }
 
 /// Runs the worker until a signal stops it. `signals` is the process's existing listener, if any.
-pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(
+    settings: WorkerSettings,
+    signals: Option<Signals>,
+) -> anyhow::Result<ExitCode> {
     let token = settings.join.as_deref().map(Token::parse).transpose()?;
     let folder = Folder::open(&settings.data_dir)?;
     // Check before joining, because a worker that fails afterwards would remain a member.
     let task_users = TaskUsers::choose(settings.task_users, folder.path());
     let task_users = task_users.map_err(|why| match settings.task_users {
-        None => anyhow!("tasks would run as root, since {why}; if they may be root, add --task-users worker"),
+        None => anyhow!(
+            "tasks would run as root, since {why}; if they may be root, add --task-users worker"
+        ),
         Some(_) => anyhow!(why),
     })?;
     let machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;
@@ -60,11 +67,13 @@ pub(super) async fn run(settings: WorkerSettings, signals: Option<Signals>) -> a
         (Some(facts), Some(token)) if facts.tokens().contains(&token.id.to_string()) => facts,
         (known, Some(token)) => join(&settings, &folder, &identity, &token, known.as_ref()).await?,
         (None, None) => bail!(
-            "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a coordinator)",
+            "{} belongs to no cluster; join one with --join TOKEN (`lote token create` on a \
+             coordinator)",
             folder.path().display()
         ),
     };
-    let coordinators = facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
+    let coordinators =
+        facts.coordinators.iter().map(coordinator).collect::<anyhow::Result<Vec<_>>>()?;
     let capacity = capacity(&settings, folder.path())?;
     let machine = machine.offering(capacity.cores, capacity.memory_mib);
     let mut config = WorkerConfig::new(
@@ -136,8 +145,11 @@ pub(crate) async fn join(
     }
     let name = settings.name.clone().unwrap_or_else(cluster::machine_name);
     check_name(&name).map_err(anyhow::Error::msg)?;
-    let newcomer =
-        Newcomer { name: name.clone(), machine: lote_shared::machine::hash(), ..Newcomer::default() };
+    let newcomer = Newcomer {
+        name: name.clone(),
+        machine: lote_shared::machine::hash(),
+        ..Newcomer::default()
+    };
     let answer = discover::join(token, identity, &newcomer, settings.discover).await?;
     if let Some(known) = known.filter(|known| known.cluster_id != answer.cluster_id) {
         bail!(
@@ -164,19 +176,21 @@ fn coordinator(member: &Member) -> anyhow::Result<(PeerId, Vec<Multiaddr>)> {
     Ok((peer, member.addresses.iter().filter_map(|address| address.parse().ok()).collect()))
 }
 
-/// The address at which peers fetch content. A host with a loopback address listens only on loopback.
+/// The address at which peers fetch content. A host with a loopback address listens only on
+/// loopback.
 fn any_port(address: &AnnouncedAddress) -> SocketAddr {
-    let is_near =
-        address.fault().is_none() && address.get().parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    let is_near = address.fault().is_none()
+        && address.get().parse().is_ok_and(|address: IpAddr| address.is_loopback());
     let ip = if is_near { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     SocketAddr::from((ip, 0))
 }
 
 /// The machine's whole capacity, unless the settings name other amounts.
 fn capacity(settings: &WorkerSettings, folder: &Path) -> anyhow::Result<HostCapacity> {
-    let cores =
-        std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
-    let disk = rustix::fs::statvfs(folder).with_context(|| format!("looking at {}", folder.display()))?;
+    let cores = std::thread::available_parallelism()
+        .map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
+    let disk =
+        rustix::fs::statvfs(folder).with_context(|| format!("looking at {}", folder.display()))?;
     let mut capacity = HostCapacity {
         cores: settings.cores.unwrap_or(cores),
         memory_mib: settings.memory_mib.unwrap_or_else(memory_mib),

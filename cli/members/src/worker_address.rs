@@ -1,4 +1,5 @@
-//! Finds the address that a worker announces: the one in the network over which the machines reach the coordinators.
+//! Finds the address that a worker announces: the one in the network over which the machines reach
+//! the coordinators.
 
 use crate::cluster::{address_towards, local_addresses, outward_address};
 use crate::member_settings::WorkerSettings;
@@ -13,17 +14,25 @@ pub async fn find(settings: &WorkerSettings, coordinators: &[Coordinator]) -> An
     }
 
     let addresses = coordinators.iter().flat_map(|(_, addresses)| addresses);
-    let mut hosts: Vec<String> =
-        addresses.filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned())).collect();
+    let mut hosts: Vec<String> = addresses
+        .filter_map(|address| Some(address.to_string().split('/').nth(2)?.to_owned()))
+        .collect();
     let knows_any = !hosts.is_empty();
-    hosts.retain(|host| host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()));
+    hosts.retain(|host| {
+        host != "localhost" && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    });
     if knows_any && hosts.is_empty() {
         return AnnouncedAddress::fixed(Ipv4Addr::LOCALHOST.to_string());
     }
 
     match settings.p2p_bind {
-        Some(bound) if !bound.ip().is_unspecified() => AnnouncedAddress::fixed(bound.ip().to_string()),
-        _ => AnnouncedAddress::find(outward_address().to_string(), Arc::new(move || towards(&hosts))).await,
+        Some(bound) if !bound.ip().is_unspecified() => {
+            AnnouncedAddress::fixed(bound.ip().to_string())
+        }
+        _ => {
+            AnnouncedAddress::find(outward_address().to_string(), Arc::new(move || towards(&hosts)))
+                .await
+        }
     }
 }
 
@@ -48,10 +57,11 @@ fn towards(hosts: &[String]) -> Result<String, String> {
         }
     }
 
-    // Debian resolves a machine's own name to 127.0.1.1, which does not tell the network. But the other machines reach the coordinator
-    // by that name, so they reach this worker by it too.
+    // Debian resolves a machine's own name to 127.0.1.1, which does not tell the network. But the
+    // other machines reach the coordinator by that name, so they reach this worker by it too.
     let name = own_name.ok_or(why)?;
     let outward = outward_address();
-    let has_one_network = !outward.is_loopback() && local_addresses().iter().all(|own| *own == outward);
+    let has_one_network =
+        !outward.is_loopback() && local_addresses().iter().all(|own| *own == outward);
     Ok(if has_one_network { outward.to_string() } else { name.clone() })
 }

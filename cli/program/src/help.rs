@@ -1,4 +1,5 @@
-//! Lays out `--help`: commands grouped by purpose, options under headings with the general ones last, and examples.
+//! Lays out `--help`: commands grouped by purpose, options under headings with the general ones
+//! last, and examples.
 
 pub mod docs;
 #[cfg(test)]
@@ -22,8 +23,8 @@ const COMMANDS: [(&str, &[&str]); 7] = [
     (
         "Run commands",
         &[
-            "submit", "run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule", "storage",
-            "slurm",
+            "submit", "run", "job", "queue", "logs", "cancel", "shell", "forward", "schedule",
+            "storage", "slurm",
         ],
     ),
     ("Start on this machine", &["up", "down", "demo"]),
@@ -55,7 +56,10 @@ const COMMANDS: [(&str, &[&str]); 7] = [
 const OPTIONS: [(&str, &[&str]); 9] = [
     ("The job", &["name", "id", "shell", "dry_run", "resume", "wait", "notify", "share", "keep"]),
     ("Many tasks", &["array", "each", "table", "null", "colsep", "header", "max_parallel"]),
-    ("Resources of each task", &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"]),
+    (
+        "Resources of each task",
+        &["cores", "memory", "gpus", "time_limit", "exclusive", "slots", "needs"],
+    ),
     (
         "Folder and environment",
         &[
@@ -72,7 +76,10 @@ const OPTIONS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("Input", &["files", "folder", "inputs", "stdin", "no_stdin"]),
-    ("Output and results", &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"]),
+    (
+        "Output and results",
+        &["collect", "patterns", "store_in", "stdout", "stderr", "append", "keep_output"],
+    ),
     ("Start", &["after", "after_any", "begin", "hold", "priority", "preemptible"]),
     ("Machines", &["pool", "host", "not_host", "label"]),
     ("Failures", &["retries", "retry_memory", "signal", "if_cut_off", "no_requeue"]),
@@ -112,7 +119,8 @@ const NOT_OF_RUN: [&str; 9] =
 /// Options that make no sense for `lote shell`.
 const NOT_OF_SHELL: [&str; 6] = ["dry_run", "image", "collect", "stdin", "no_stdin", "retries"];
 
-const COMMAND_OF_SHELL: &str = "Command and arguments [default: the shell of the user whom the task runs as]";
+const COMMAND_OF_SHELL: &str =
+    "Command and arguments [default: the shell of the user whom the task runs as]";
 const COMMAND_OF_RUN: &str =
     "Command and arguments, run without a shell. Without a command, standard input is the script";
 
@@ -144,7 +152,8 @@ lote job retry frames --tasks 10-20",
     ),
     (
         "schedule create",
-        "lote schedule create nightly --every 1d --start-after 2026-12-24T02:00Z -- python3 report.py
+        "lote schedule create nightly --every 1d --start-after 2026-12-24T02:00Z -- python3 \
+         report.py
 lote schedule create sync --every 10m --window 2m < sync.sh",
     ),
     ("job cat", "lote job cat sweep --all --tag"),
@@ -152,7 +161,8 @@ lote schedule create sync --every 10m --window 2m < sync.sh",
     (
         "pool create",
         "lote pool create mine --nodes 4 --slots 2 --wait
-lote pool create numpy --nodes 2 --start 'cd $AZ_BATCH_NODE_SHARED_DIR && python3 -m venv env && env/bin/pip install numpy'",
+lote pool create numpy --nodes 2 --start 'cd $AZ_BATCH_NODE_SHARED_DIR && python3 -m venv env && \
+         env/bin/pip install numpy'",
     ),
     (
         "up",
@@ -179,8 +189,8 @@ lote usage --by job --since 2026-12-01 --csv",
     ),
     ("token create", "lote token create --role worker --uses 4"),
     ("host drain", "lote host drain machine-3 --wait"),
-("host reboot", "lote host reboot machine-3 --reason 'new kernel'"),
-("host show", "lote host show machine-3"),
+    ("host reboot", "lote host reboot machine-3 --reason 'new kernel'"),
+    ("host show", "lote host show machine-3"),
     ("host trust", "lote host trust login-node"),
     ("backup", "lote backup /backups/monday"),
     ("restore", "lote restore /backups/monday --data-dir cluster"),
@@ -189,8 +199,11 @@ lote usage --by job --since 2026-12-01 --csv",
 /// The arguments of the program, without the layout of the help.
 pub fn parser() -> Command {
     let help = Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print help");
-    let version =
-        Arg::new("version").short('V').long("version").action(ArgAction::Version).help("Print version");
+    let version = Arg::new("version")
+        .short('V')
+        .long("version")
+        .action(ArgAction::Version)
+        .help("Print version");
     let root = crate::Arguments::command().disable_help_flag(true).disable_version_flag(true);
     root.args([help, version].map(|arg| arg.global(true)))
 }
@@ -223,7 +236,9 @@ fn with_help(command: Command, path: &str) -> Command {
             || path == "schedule create" && NOT_OF_SCHEDULE.contains(&id);
         match group {
             _ if is_hidden => arg.hide(true),
-            None if ["run", "schedule create"].contains(&path) && id == "command" => arg.help(COMMAND_OF_RUN),
+            None if ["run", "schedule create"].contains(&path) && id == "command" => {
+                arg.help(COMMAND_OF_RUN)
+            }
             None if path == "shell" && id == "command" => arg.help(COMMAND_OF_SHELL),
             Some((title, _)) => arg.help_heading(*title),
             None if is_client && ["data_dir", "output"].contains(&id) => arg.help_heading(GENERAL),
@@ -231,7 +246,8 @@ fn with_help(command: Command, path: &str) -> Command {
         }
     });
     if takes_command {
-        // clap prints headings in the order of their first options, and `mut_arg` moves an option to the end.
+        // clap prints headings in the order of their first options, and `mut_arg` moves an option
+        // to the end.
         let ids = OPTIONS.iter().flat_map(|(_, ids)| ids.iter()).chain(&["data_dir", "output"]);
         for (place, id) in ids.enumerate() {
             command = command.mut_arg(id, |arg| arg.display_order(place));
@@ -263,7 +279,8 @@ fn template(root: &Command) -> StyledStr {
     for (title, names) in COMMANDS {
         write!(text, "\n{}\n", heading(styles, title)).expect("text grows");
         for name in names {
-            let about = root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
+            let about =
+                root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);
             let about = about.unwrap_or_else(|| "Print the help of a command".to_owned());
             writeln!(text, "  {literal}{name:<11}{literal:#}  {about}").expect("text grows");
         }
@@ -288,7 +305,8 @@ mod tests {
     #[test]
     fn each_command_is_in_one_group() {
         let root = command();
-        let shown = root.get_subcommands().filter(|below| !below.is_hide_set()).map(Command::get_name);
+        let shown =
+            root.get_subcommands().filter(|below| !below.is_hide_set()).map(Command::get_name);
         let mut shown: Vec<&str> = shown.chain(["help"]).collect();
         let mut grouped = COMMANDS.map(|(_, names)| names).concat();
         shown.sort_unstable();
@@ -300,7 +318,9 @@ mod tests {
     #[test]
     fn the_help_of_schedules_omits_refused_options() {
         let lists = |path: &str, option: &str| {
-            help(path).lines().any(|line| line.split_whitespace().take(2).any(|word| word == option))
+            help(path)
+                .lines()
+                .any(|line| line.split_whitespace().take(2).any(|word| word == option))
         };
         for option in ["--after-any", "--hold", "--begin", "--preemptible"] {
             assert!(lists("job submit", option) && !lists("schedule create", option), "{option}");
@@ -319,12 +339,15 @@ mod tests {
     #[test]
     fn examples_are_commands() {
         for (path, examples) in EXAMPLES {
-            for line in examples.lines().filter_map(|line| line.find("lote ").map(|at| &line[at..])) {
+            for line in examples.lines().filter_map(|line| line.find("lote ").map(|at| &line[at..]))
+            {
                 let line = line.split(" < ").next().unwrap_or_default();
                 let words = shell_words::split(line).unwrap();
                 assert!(command().try_get_matches_from(words).is_ok(), "{line}");
             }
-            assert!(help(path).contains(&format!("Examples:\n  {}", examples.lines().next().unwrap())));
+            assert!(
+                help(path).contains(&format!("Examples:\n  {}", examples.lines().next().unwrap()))
+            );
         }
     }
 
@@ -345,7 +368,8 @@ mod tests {
         assert_eq!(ids.iter().find(|id| !known(id)), None);
         assert!(!help("run").contains("--array") && !help("run").contains(":::"));
         assert!(help("job submit").contains("--array"));
-        let parsed = command().try_get_matches_from(["lote", "run", "--array", "1-3", "--", "true"]);
+        let parsed =
+            command().try_get_matches_from(["lote", "run", "--array", "1-3", "--", "true"]);
         assert!(parsed.is_ok(), "it is `lote run` that says why not");
     }
 }

@@ -1,4 +1,5 @@
-//! The command line of `lote`: parses the arguments, runs the command that they name, and prints its error.
+//! The command line of `lote`: parses the arguments, runs the command that they name, and prints
+//! its error.
 
 mod help;
 
@@ -24,8 +25,8 @@ use lote_commands::operate::{
 use lote_commands::{app, console, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
 use lote_members::{
-    backup, coordinator, demo, disk, down, init, member_settings, recover, service, settings, sim, temporary,
-    up, worker,
+    backup, coordinator, demo, disk, down, init, member_settings, recover, service, settings, sim,
+    temporary, up, worker,
 };
 use lote_shared::manual::Manual;
 use lote_shared::{open_files, software};
@@ -35,11 +36,13 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less CPU than with the system allocator.
+/// The state machine makes many small allocations. With mimalloc a coordinator needs a fifth less
+/// CPU than with the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Run commands on your own machines: `lote up --detach` starts a queue, and `lote submit COMMAND` adds a job to it.
+/// Run commands on your own machines: `lote up --detach` starts a queue, and `lote submit COMMAND`
+/// adds a job to it.
 #[derive(Debug, Parser)]
 #[command(name = "lote", version = software::name(), propagate_version = true)]
 struct Arguments {
@@ -51,7 +54,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a coordinator and workers on this machine until Ctrl-C, or with --detach until `lote down`.
+    /// Run a coordinator and workers on this machine until Ctrl-C, or with --detach until
+    /// `lote down`.
     Up(settings::UpArguments),
     /// Stop `lote up`, unless tasks are running. Its jobs are kept.
     Down(down::Arguments),
@@ -159,10 +163,16 @@ enum Command {
         /// The shell: `source <(lote completion bash)`
         shell: clap_complete::Shell,
     },
-    /// Run a command of Slurm here, as in `lote slurm squeue`; `install FOLDER` makes links with their names.
+    /// Run a command of Slurm here, as in `lote slurm squeue`; `install FOLDER` makes links with
+    /// their names.
     Slurm {
         /// A Slurm command, with its options
-        #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+        #[arg(
+            value_name = "COMMAND",
+            trailing_var_arg = true,
+            allow_hyphen_values = true,
+            required = true
+        )]
         words: Vec<OsString>,
     },
     /// Print the completions of a word; the scripts of `completion` call this.
@@ -192,25 +202,29 @@ fn parse() -> Arguments {
     parsed.unwrap_or_else(|error| error.exit())
 }
 
-/// Runs a command of a crate that depends on this one. Returns `None` if the first word names no such command.
+/// Runs a command of a crate that depends on this one. Returns `None` if the first word names no
+/// such command.
 pub type Others = fn(&[OsString]) -> Option<ExitCode>;
 
 /// The files of the manual, by their paths in the repository.
 pub type Files = fn() -> Vec<(String, &'static [u8])>;
 
-/// Runs `lote`. `build` is this build's name, which other cluster members also see. `slurm` runs Slurm's commands, including a command that
-/// `argv[0]` names.
+/// Runs `lote`. `build` is this build's name, which other cluster members also see. `slurm` runs
+/// Slurm's commands, including a command that `argv[0]` names.
 pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     software::set_name(build);
     // Choose the crypto provider before its first use, in case a second provider is ever linked.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let words: Vec<OsString> = std::env::args_os().collect();
-    // A worker starts this process for a user's files. It must stay free of threads and of the worker's log.
+    // A worker starts this process for a user's files. It must stay free of threads and of the
+    // worker's log.
     if words.get(1).is_some_and(|word| word == lote_worker::user_process::COMMAND) {
-        return lote_worker::user_process::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        return lote_worker::user_process::serve()
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     if words.get(1).is_some_and(|word| word == lote_worker::machine::reader::COMMAND) {
-        return lote_worker::machine::reader::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        return lote_worker::machine::reader::serve()
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     if let Some(code) = slurm(&words) {
         return code;
@@ -267,7 +281,9 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
         Command::Fairshare(turn) => turn::main(turn),
         Command::Run(submit) => block_on(submit::run::main(submit)).flatten(),
         Command::Shell(shell) => block_on(submit::shell::main(shell)).flatten(),
-        Command::Forward(forward) => block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS),
+        Command::Forward(forward) => {
+            block_on(forward::main(&forward)).flatten().map(|()| ExitCode::SUCCESS)
+        }
         Command::Submit(submit) => block_on(submit::submit(submit)).flatten(),
         Command::Token(token) => members::token(token),
         Command::Host(host) => members::host(host),
@@ -297,7 +313,10 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
             Ok(ExitCode::SUCCESS)
         }
         Command::Slurm { words } => slurm(&words).with_context(|| {
-            format!("Slurm's `{}` is not here; docs/reference/slurm.md has what is", words[0].display())
+            format!(
+                "Slurm's `{}` is not here; docs/reference/slurm.md has what is",
+                words[0].display()
+            )
         }),
         // Errors are not shown during shell completion.
         Command::Names(names) => {

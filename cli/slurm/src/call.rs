@@ -1,4 +1,5 @@
-//! The parts that all of Slurm's commands share: option parsing, calls to the cluster, and error messages.
+//! The parts that all of Slurm's commands share: option parsing, calls to the cluster, and error
+//! messages.
 
 use crate::VERSION;
 use anyhow::anyhow;
@@ -76,11 +77,14 @@ impl Command {
         Ok(call)
     }
 
-    /// Refuses options that would give another result than in Slurm, and tells an interactive user about ignored options.
+    /// Refuses options that would give another result than in Slurm, and tells an interactive user
+    /// about ignored options.
     pub fn judge<'a>(&self, options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(), End> {
         let mut idle = Vec::new();
         for (name, _) in options {
-            let Some(known) = self.options.iter().find(|known| known.name == name) else { continue };
+            let Some(known) = self.options.iter().find(|known| known.name == name) else {
+                continue;
+            };
             match known.does {
                 Does::Refused => {
                     return Err(End::Failed(format!(
@@ -89,7 +93,9 @@ impl Command {
                     )));
                 }
                 Does::Nothing => idle.push(format!("--{name} ({})", known.note)),
-                Does::Warns => eprintln!("{}: warning: --{name} has no effect: {}", self.name, known.note),
+                Does::Warns => {
+                    eprintln!("{}: warning: --{name} has no effect: {}", self.name, known.note)
+                }
                 _ => {}
             }
         }
@@ -123,7 +129,9 @@ impl Command {
         answer: impl AsyncFnOnce(Call) -> anyhow::Result<String>,
     ) -> ExitCode {
         let failed = |error| End::Failed(format!("{}: error: {}", self.name, said(&error)));
-        end(self.read(words, false).and_then(|call| talk(async { answer(call).await.map_err(failed) })))
+        end(self
+            .read(words, false)
+            .and_then(|call| talk(async { answer(call).await.map_err(failed) })))
     }
 
     fn help(&self) -> String {
@@ -131,7 +139,8 @@ impl Command {
         for known in self.options.iter().filter(|known| known.does == Does::Works) {
             text += &format!("  {:30} {}\n", written(known), known.note);
         }
-        text + "\nOther options of Slurm have no effect or are refused; docs/reference/slurm.md lists them.\n"
+        text + "\nOther options of Slurm have no effect or are refused; docs/reference/slurm.md \
+                lists them.\n"
     }
 }
 
@@ -172,7 +181,11 @@ impl Call {
 
     /// The value of the option's last occurrence.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.options.iter().rev().find(|(option, _)| *option == name).map(|(_, value)| value.as_str())
+        self.options
+            .iter()
+            .rev()
+            .find(|(option, _)| *option == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// All values of a repeatable option, split at commas.

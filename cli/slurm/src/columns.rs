@@ -19,7 +19,10 @@ pub fn fit(text: &str, width: usize, is_right: bool) -> String {
 }
 
 /// Parses a format such as `%.18i %t|%10j`. The error holds the letter of an unknown field.
-pub fn of_format<T>(format: &str, field: impl Fn(char) -> Option<T>) -> Result<Vec<Piece<T>>, char> {
+pub fn of_format<T>(
+    format: &str,
+    field: impl Fn(char) -> Option<T>,
+) -> Result<Vec<Piece<T>>, char> {
     let mut pieces = Vec::new();
     let mut text = String::new();
     let mut letters = format.chars().peekable();
@@ -55,11 +58,16 @@ const WIDTH_MAX: usize = 10_000;
 /// The default width of a column of `-O`.
 const WIDTH_USUAL: usize = 20;
 
-/// Parses a format such as `JobArrayID,State:.10,Name:|`. If the format names an unknown field, the error holds that name.
-pub fn of_names<T>(format: &str, field: impl Fn(&str) -> Option<T>) -> Result<Vec<Piece<T>>, String> {
+/// Parses a format such as `JobArrayID,State:.10,Name:|`. If the format names an unknown field, the
+/// error holds that name.
+pub fn of_names<T>(
+    format: &str,
+    field: impl Fn(&str) -> Option<T>,
+) -> Result<Vec<Piece<T>>, String> {
     let mut pieces = Vec::new();
     for part in format.split(',').filter(|part| !part.is_empty()) {
-        let (name, behind) = part.split_once(':').map_or((part, None), |(name, rest)| (name, Some(rest)));
+        let (name, behind) =
+            part.split_once(':').map_or((part, None), |(name, rest)| (name, Some(rest)));
         let rest = behind.unwrap_or_default();
         let (is_right, rest) = rest.strip_prefix('.').map_or((false, rest), |rest| (true, rest));
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
@@ -79,10 +87,12 @@ pub fn of_names<T>(format: &str, field: impl Fn(&str) -> Option<T>) -> Result<Ve
     Ok(pieces)
 }
 
-/// The value of a field as it is sorted: numbers by their size, so `9:59` comes before `10:00`, and `n9` before `n10`.
+/// The value of a field as it is sorted: numbers by their size, so `9:59` comes before `10:00`, and
+/// `n9` before `n10`.
 fn sort_key(text: &str) -> Vec<(Option<u64>, Vec<u8>)> {
     let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
-    runs.map(|run| (str::from_utf8(run).ok().and_then(|run| run.parse().ok()), run.to_vec())).collect()
+    runs.map(|run| (str::from_utf8(run).ok().and_then(|run| run.parse().ok()), run.to_vec()))
+        .collect()
 }
 
 /// Sorts by a list of field letters or names, such as `P,-t`. The error holds an unknown field.
@@ -94,7 +104,8 @@ pub fn sort<R, T>(
 ) -> Result<(), String> {
     // The sort is stable, so sorting by the keys in reverse gives the first key precedence.
     for key in order.split(',').filter(|key| !key.is_empty()).rev() {
-        let found = field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
+        let found =
+            field(key.trim_start_matches(['+', '-', '#', '%'])).ok_or_else(|| key.to_owned())?;
         if key.starts_with('-') {
             rows.sort_by_cached_key(|row| std::cmp::Reverse(sort_key(&value(row, &found))))
         } else {
@@ -123,7 +134,8 @@ mod tests {
     use super::*;
 
     fn told(format: &str) -> String {
-        let pieces = of_format(format, |letter| letter.is_ascii_alphabetic().then_some(letter)).unwrap();
+        let pieces =
+            of_format(format, |letter| letter.is_ascii_alphabetic().then_some(letter)).unwrap();
         line(&pieces, |letter| format!("<{letter}>"))
     }
 
@@ -131,12 +143,19 @@ mod tests {
     fn fields_stand_where_the_format_has_them() {
         assert_eq!(told("%i %.5t|%5j|%2u"), "<i>   <t>|<j>  |<u");
         assert_eq!(told("100%% %"), "100% %");
-        assert_eq!(of_format("%i %!", |letter| letter.is_ascii_alphabetic().then_some(letter)), Err('!'));
+        assert_eq!(
+            of_format("%i %!", |letter| letter.is_ascii_alphabetic().then_some(letter)),
+            Err('!')
+        );
         let names = |format: &str| {
-            let pieces = of_names(format, |name| Some(name.to_owned()).filter(|name| name != "no")).ok()?;
+            let pieces =
+                of_names(format, |name| Some(name.to_owned()).filter(|name| name != "no")).ok()?;
             Some(line(&pieces, String::clone))
         };
-        assert_eq!(names("State:.7,Name:|,Id").as_deref(), Some("  StateName|Id                  "));
+        assert_eq!(
+            names("State:.7,Name:|,Id").as_deref(),
+            Some("  StateName|Id                  ")
+        );
         assert_eq!(names("Id,no"), None);
     }
 }

@@ -1,4 +1,5 @@
-//! Resolves the job number of an array task, such as its `SLURM_JOB_ID`, to its array and index. Only the cluster knows the mapping.
+//! Resolves the job number of an array task, such as its `SLURM_JOB_ID`, to its array and index.
+//! Only the cluster knows the mapping.
 
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
@@ -12,23 +13,25 @@ const NUMBERS_AT_ONCE: usize = 200;
 /// A job's number, and the indexes of some of its tasks.
 pub type JobAndIndex = (u64, Option<String>);
 
-/// Replaces each array task's own job number with its array's number and its index. Makes no request if there is no such number.
+/// Replaces each array task's own job number with its array's number and its index. Makes no
+/// request if there is no such number.
 pub async fn resolve(client: &Client, all: &mut [JobAndIndex]) -> anyhow::Result<()> {
     let mut all: Vec<_> = all
         .iter_mut()
         .filter(|(number, index)| index.is_none() && ELEMENT_NUMBERS.contains(number))
         .collect();
     for some in all.chunks_mut(NUMBERS_AT_ONCE) {
-        let filter =
-            JobFilter { numbers: some.iter().map(|named| named.0).collect(), ..JobFilter::default() };
-        let jobs: Vec<_> = client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs().collect();
+        let filter = JobFilter {
+            numbers: some.iter().map(|named| named.0).collect(),
+            ..JobFilter::default()
+        };
+        let jobs: Vec<_> =
+            client.jobs(filter.with(TaskDetail::Counts)).await?.into_jobs().collect();
         for named in some.iter_mut().filter(|named| jobs.iter().all(|job| job.number != named.0)) {
             // Numbers are eventually reused, so take the latest array.
-            if let Some(found) = jobs
-                .iter()
-                .rev()
-                .find_map(|job| Some((job.number, Some(job.array.as_ref()?.index_of(named.0)?.to_string()))))
-            {
+            if let Some(found) = jobs.iter().rev().find_map(|job| {
+                Some((job.number, Some(job.array.as_ref()?.index_of(named.0)?.to_string())))
+            }) {
                 **named = found;
             }
         }
@@ -43,8 +46,12 @@ pub async fn resolve_one(client: &Client, named: JobAndIndex) -> anyhow::Result<
     Ok(named)
 }
 
-/// Rewrites each dependency on an array task's job number into a dependency on that task of the array.
-pub async fn resolve_dependencies(client: &Client, all: &mut [JobDependency]) -> anyhow::Result<()> {
+/// Rewrites each dependency on an array task's job number into a dependency on that task of the
+/// array.
+pub async fn resolve_dependencies(
+    client: &Client,
+    all: &mut [JobDependency],
+) -> anyhow::Result<()> {
     for dependency in all.iter_mut().filter(|dependency| dependency.task.is_none()) {
         if let OtherJob::Number(JobKey(number)) = dependency.on
             && let (job, Some(index)) = resolve_one(client, (number.into(), None)).await?

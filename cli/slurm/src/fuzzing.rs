@@ -12,7 +12,8 @@ pub fn read_options(words: &[String]) {
     let options = sbatch::COMMAND
         .read(words, true)
         .and_then(|call| sbatch::merge_options(&call, "", std::iter::empty()));
-    let _ = options.and_then(|options| JobDraft::read(&options)?.size_on(1 + words.len() as u32 % 3));
+    let _ =
+        options.and_then(|options| JobDraft::read(&options)?.size_on(1 + words.len() as u32 % 3));
 
     let nodes: Vec<JobNode> =
         (1..=3).map(|n| JobNode { host: format!("n{n}"), cores: 2 * n, gpus: n }).collect();
@@ -21,10 +22,15 @@ pub fn read_options(words: &[String]) {
         && let Ok(shape) = demand.shape(&nodes)
     {
         let claims = shape.place(&nodes, &[]).unwrap_or_default();
-        assert!(!shape.parts.is_empty() && shape.parts.iter().all(|part| (*part as usize) < claims.len()));
+        assert!(
+            !shape.parts.is_empty()
+                && shape.parts.iter().all(|part| (*part as usize) < claims.len())
+        );
         for claim in &claims {
             let node = &nodes[claim.node];
-            assert!(demand.gpus_of_task(node, claim, 5).iter().flatten().all(|gpu| *gpu < node.gpus));
+            assert!(
+                demand.gpus_of_task(node, claim, 5).iter().flatten().all(|gpu| *gpu < node.gpus)
+            );
         }
     }
 }

@@ -10,8 +10,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-/// `lote slurm inside PROGRAM ARGUMENT…`: replaces this process with a job's program, in the environment that Slurm would provide. For most
-/// single-machine jobs, the worker sets up that environment itself.
+/// `lote slurm inside PROGRAM ARGUMENT…`: replaces this process with a job's program, in the
+/// environment that Slurm would provide. For most single-machine jobs, the worker sets up that
+/// environment itself.
 pub fn main(words: &[OsString]) -> ExitCode {
     let Err(error) = become_job(words);
     eprintln!("lote: {error:#}");
@@ -23,12 +24,13 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     let Some((program, arguments)) = words.split_first() else {
         bail!("`lote slurm inside` needs a program")
     };
-    let text =
-        std::env::var(order::VARIABLE).context("`lote slurm inside` is for jobs that sbatch submits")?;
-    let order: Order =
-        serde_json::from_str(&text).with_context(|| format!("reading the variable {}", order::VARIABLE))?;
+    let text = std::env::var(order::VARIABLE)
+        .context("`lote slurm inside` is for jobs that sbatch submits")?;
+    let order: Order = serde_json::from_str(&text)
+        .with_context(|| format!("reading the variable {}", order::VARIABLE))?;
 
-    // The script ignores a signal that is meant for steps; `srun` restores the signal for its tasks.
+    // The script ignores a signal that is meant for steps; `srun` restores the signal for its
+    // tasks.
     order.steps_signal.iter().try_for_each(|signal| sys::ignore(signal)).context("--signal")?;
 
     let mut command = Command::new(program);
@@ -37,7 +39,9 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     for (name, value) in std::env::vars_os() {
         let text = name.to_string_lossy();
         let value = value.to_string_lossy();
-        if variables::is_of_a_job(&text) || (order.nodes > 1 && variables::is_for_one_node(&text, &value)) {
+        if variables::is_of_a_job(&text)
+            || (order.nodes > 1 && variables::is_for_one_node(&text, &value))
+        {
             command.env_remove(&name);
         }
     }
@@ -53,11 +57,14 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
         hosts: members.into_iter().map(|member| member.node.host).collect(),
         now_s: clock::wall().0 / 1_000,
         process: std::process::id(),
-        ..Here::read(|name| std::env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
+        ..Here::read(|name| {
+            std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+        })
     };
     command.envs(variables::of_job(&order, &here));
 
-    // Apply `--input` only to the script: for a step from outside the job, standard input is the socket to its launcher.
+    // Apply `--input` only to the script: for a step from outside the job, standard input is the
+    // socket to its launcher.
     let is_script = Path::new(program).ends_with(lote_shared::spec::process::SCRIPT_FILE);
     if let Some(pattern) = order.rare().stdin.as_ref().filter(|_| is_script) {
         let path = order::file_name(pattern, &order, order.number, order.index(&here.task))

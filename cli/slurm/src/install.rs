@@ -1,7 +1,7 @@
 //! `lote slurm install FOLDER`: creates links to `lote` with the names of Slurm's commands.
 //!
-//! The links are on the `PATH` automatically only inside jobs from these commands, because some programs behave differently once
-//! they find `srun` or `sinfo`.
+//! The links are on the `PATH` automatically only inside jobs from these commands, because some
+//! programs behave differently once they find `srun` or `sinfo`.
 
 use anyhow::{Context, bail, ensure};
 pub use lote_shared::spec::slurm::COMMANDS as NAMES;
@@ -27,7 +27,8 @@ fn link(words: &[String]) -> anyhow::Result<String> {
     let folder = match words {
         [word] if word == "--help" || word == "-h" => {
             return Ok(format!(
-                "Makes links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote slurm install FOLDER",
+                "Makes links to `lote` with the names of Slurm's commands: {}\n\nUsage: lote \
+                 slurm install FOLDER",
                 NAMES.join(", ")
             ));
         }
@@ -80,7 +81,13 @@ mod tests {
         }
         fs::remove_file(folder.path().join("squeue")).unwrap();
         fs::write(folder.path().join("squeue"), "Slurm's own").unwrap();
-        assert!(place(folder.path(), old).unwrap_err().to_string().contains("`squeue` that is no link"));
-        assert_eq!(fs::read_link(folder.path().join("sbatch")).unwrap(), new, "nothing is done by halves");
+        assert!(
+            place(folder.path(), old).unwrap_err().to_string().contains("`squeue` that is no link")
+        );
+        assert_eq!(
+            fs::read_link(folder.path().join("sbatch")).unwrap(),
+            new,
+            "nothing is done by halves"
+        );
     }
 }

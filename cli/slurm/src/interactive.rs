@@ -1,6 +1,8 @@
-//! `salloc`, and `srun` outside a job: the command submits a job, waits for its start and stays attached.
+//! `salloc`, and `srun` outside a job: the command submits a job, waits for its start and stays
+//! attached.
 //!
-//! The command given to `salloc` runs on the job's host, like the shell with Slurm's `use_interactive_step`.
+//! The command given to `salloc` runs on the job's host, like the shell with Slurm's
+//! `use_interactive_step`.
 
 use crate::call::{self, Call, Command, End};
 use crate::sbatch::{self, Script, SubmitMode};
@@ -84,7 +86,11 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
     }
     call.add_defaults(&VARIABLES, variable);
     if call.has("no-shell") {
-        let script = Script::of_words("salloc", "while :; do sleep 86400; done", vec!["no-shell".to_owned()]);
+        let script = Script::of_words(
+            "salloc",
+            "while :; do sleep 86400; done",
+            vec!["no-shell".to_owned()],
+        );
         return Ok(Allocation { command: "salloc", call, script, mode: Mode::Detached });
     }
     let is_shell = call.operands.is_empty();
@@ -95,17 +101,24 @@ fn allocation(mut call: Call) -> Result<Allocation, End> {
     } else {
         Mode::Command(take_input(is_shell, "salloc", "`cat | salloc …` sends it")?)
     };
-    Ok(Allocation { command: "salloc", call, script: Script::of_words("salloc", "exec \"$@\"", words), mode })
+    Ok(Allocation {
+        command: "salloc",
+        call,
+        script: Script::of_words("salloc", "exec \"$@\"", words),
+        mode,
+    })
 }
 
 impl Allocation {
     pub fn run(self) -> Result<ExitCode, End> {
         let command = self.command;
         call::talk(self.submit()).map_err(|end| match end {
-            End::Failed(why) => End::Failed(
-                why.replace("sbatch: ", &format!("{command}: "))
-                    .replace("Batch job submission failed: Unable to allocate", "Unable to allocate"),
-            ),
+            End::Failed(why) => {
+                End::Failed(why.replace("sbatch: ", &format!("{command}: ")).replace(
+                    "Batch job submission failed: Unable to allocate",
+                    "Unable to allocate",
+                ))
+            }
             end => end,
         })
     }
@@ -119,13 +132,19 @@ impl Allocation {
             None
         };
         if input.is_some() {
-            script.content.extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
+            script
+                .content
+                .extend(format!(" < \"$AZ_BATCH_TASK_WORKING_DIR/{INPUT_FILE}\"").bytes());
         }
         let says = command == "salloc" && !call.has("quiet");
         // The parser has already warned of the options that have no effect.
-        let options =
-            sbatch::merge_options(&call.only(|name| sbatch::COMMAND.follows(name)), "", std::iter::empty())?;
-        let (client, mut submit) = sbatch::prepare(script, &options, SubmitMode::Attended(command)).await?;
+        let options = sbatch::merge_options(
+            &call.only(|name| sbatch::COMMAND.follows(name)),
+            "",
+            std::iter::empty(),
+        )?;
+        let (client, mut submit) =
+            sbatch::prepare(script, &options, SubmitMode::Attended(command)).await?;
         if let Some(batch) = &mut submit.batch {
             (batch.input, batch.patience) = (input, patience);
         }
@@ -133,9 +152,16 @@ impl Allocation {
     }
 }
 
-async fn stay(client: &Client, submit: &mut Submit, mode: &Mode, says: bool) -> anyhow::Result<ExitCode> {
+async fn stay(
+    client: &Client,
+    submit: &mut Submit,
+    mode: &Mode,
+    says: bool,
+) -> anyhow::Result<ExitCode> {
     let say = |verb: &str, submit: &Submit| {
-        if let Some(number) = submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| says) {
+        if let Some(number) =
+            submit.batch.as_ref().and_then(|batch| batch.number.get()).filter(|_| says)
+        {
             eprintln!("salloc: {verb} job allocation {number}");
         }
     };

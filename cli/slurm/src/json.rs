@@ -1,4 +1,5 @@
-//! The output of `--json`, in the shapes of Slurm's data parsers since v0.0.41. A member for which Lote has no value is left out. Pure.
+//! The output of `--json`, in the shapes of Slurm's data parsers since v0.0.41. A member for which
+//! Lote has no value is left out. Pure.
 
 pub mod accounting;
 pub mod jobs;

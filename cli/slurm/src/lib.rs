@@ -1,4 +1,5 @@
-//! `sbatch`, `srun`, `squeue` and Slurm's other commands, for programs and scripts that were written for Slurm.
+//! `sbatch`, `srun`, `squeue` and Slurm's other commands, for programs and scripts that were
+//! written for Slurm.
 //!
 //! `lote` runs them if it is started by one of their names, or as `lote slurm NAME`.
 
@@ -46,7 +47,8 @@ use std::process::ExitCode;
 /// The Slurm version to report. Programs use it to decide which options exist.
 const VERSION: &str = "26.05.3";
 
-/// Runs the command that the first word names, which may be a path as in `argv[0]`. Returns `None` for an unknown command.
+/// Runs the command that the first word names, which may be a path as in `argv[0]`. Returns `None`
+/// for an unknown command.
 pub fn main(words: &[OsString]) -> Option<ExitCode> {
     let (name, words) = words.split_first()?;
     if name == "inside" {

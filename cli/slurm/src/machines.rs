@@ -1,4 +1,5 @@
-//! Fetches the partitions, and finds the requests that they can never meet. Pure, except for one request.
+//! Fetches the partitions, and finds the requests that they can never meet. Pure, except for one
+//! request.
 
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
 use lote_client::Client;
@@ -6,14 +7,16 @@ use lote_shared::model::{Demand, HostChoice, Ranks, Resources, is_gpu_type};
 
 /// The limits in Slurm's TRES format: `cpu=8,gres/gpu=2`.
 pub fn tres(limits: &PersonLimits) -> String {
-    let all = [("cpu", limits.cores, ""), ("gres/gpu", limits.gpus, ""), ("mem", limits.memory_mib, "M")];
+    let all =
+        [("cpu", limits.cores, ""), ("gres/gpu", limits.gpus, ""), ("mem", limits.memory_mib, "M")];
     all.iter()
         .filter_map(|(name, most, unit)| Some(format!("{name}={}{unit}", (*most)?)))
         .collect::<Vec<_>>()
         .join(",")
 }
 
-/// Names the per-person limit that a request for these resources on each of `nodes` machines exceeds, if any.
+/// Names the per-person limit that a request for these resources on each of `nodes` machines
+/// exceeds, if any.
 pub fn exceeded_by(limits: &PersonLimits, each: &Resources, nodes: u32) -> Option<String> {
     let amounts = [
         (each.cores.into(), limits.cores, "cores"),
@@ -22,8 +25,9 @@ pub fn exceeded_by(limits: &PersonLimits, each: &Resources, nodes: u32) -> Optio
     ];
     amounts.into_iter().find_map(|(each, most, what): (u64, _, _)| {
         let wanted = each.saturating_mul(nodes.into());
-        most.filter(|most| wanted > *most)
-            .map(|most| format!("{wanted} {what}; one person may have at most {most} (`lote limit list`)"))
+        most.filter(|most| wanted > *most).map(|most| {
+            format!("{wanted} {what}; one person may have at most {most} (`lote limit list`)")
+        })
     })
 }
 
@@ -38,7 +42,8 @@ pub async fn ask(client: &Client) -> anyhow::Result<Partitions> {
     Ok(serde_json::from_value(found)?)
 }
 
-/// Why a partition can never give a job `nodes` nodes with this demand on each. An empty partition passes, as machines may join.
+/// Why a partition can never give a job `nodes` nodes with this demand on each. An empty partition
+/// passes, as machines may join.
 pub fn lack(
     partitions: &Partitions,
     pool: Option<&str>,
@@ -50,23 +55,27 @@ pub fn lack(
     let partition = partitions.partitions.iter().find(|partition| partition.pool == pool)?;
     if nodes > 1 && !partition.takes_wide {
         return Some(format!(
-            "several nodes; `{pool}` takes jobs on one node, and `lote pool create NAME --machines` makes one for others"
+            "several nodes; `{pool}` takes jobs on one node, and `lote pool create NAME \
+             --machines` makes one for others"
         ));
     }
     let all = &partition.hosts;
     let mut hosts: Vec<&Host> =
         all.iter().filter(|host| choice.is_none_or(|choice| host.is_among(choice))).collect();
     if hosts.is_empty() {
-        let why =
-            format!("no machine of `{pool}` has these names and labels; `sinfo -N -o '%N %f'` shows them");
+        let why = format!(
+            "no machine of `{pool}` has these names and labels; `sinfo -N -o '%N %f'` shows them"
+        );
         return (!all.is_empty()).then_some(why);
     }
-    if let Some(wanted) = demand.gpu_type.as_ref().filter(|_| all.iter().any(|host| host.gpu_type.is_some()))
+    if let Some(wanted) =
+        demand.gpu_type.as_ref().filter(|_| all.iter().any(|host| host.gpu_type.is_some()))
     {
         hosts.retain(|host| host.gpu_type.as_ref().is_some_and(|name| is_gpu_type(name, wanted)));
         if hosts.is_empty() {
             return Some(format!(
-                "no machine of `{pool}` has GPUs of type `{wanted}`; `lote host list` shows the types"
+                "no machine of `{pool}` has GPUs of type `{wanted}`; `lote host list` shows the \
+                 types"
             ));
         }
     }
@@ -77,16 +86,16 @@ pub fn lack(
             gpus: host.gpus,
         });
         let each = ranks.part(&demand.resources, 1);
-        return ranks
-            .machines_needed(&demand.resources, sizes)
-            .is_none()
-            .then(|| format!("{count} tasks of {each}; all machines of `{pool}` together hold fewer"));
+        return ranks.machines_needed(&demand.resources, sizes).is_none().then(|| {
+            format!("{count} tasks of {each}; all machines of `{pool}` together hold fewer")
+        });
     }
 
     let Resources { cores, memory_mib, gpus } = demand.resources;
     // Accept a host with 0 memory: older workers do not report their memory.
     let fits = |host: &&&Host| {
-        host.memory_mib == 0 || (host.cores >= cores && host.gpus >= gpus && host.memory_mib >= memory_mib)
+        host.memory_mib == 0
+            || (host.cores >= cores && host.gpus >= gpus && host.memory_mib >= memory_mib)
     };
     let fitting: u32 = hosts.iter().filter(fits).map(|host| host.nodes).sum();
     if fitting > 0 {
@@ -129,10 +138,14 @@ pub mod tests {
         let partitions = partitions();
         assert_eq!(partitions.usual(), Some("gpu"));
         let hosts = partitions.hosts();
-        let told: Vec<String> =
-            hosts.iter().map(|(host, names)| format!("{} {} {names:?}", host.host, host.state())).collect();
-        let demand =
-            |cores, gpus| Demand { resources: Resources { cores, memory_mib: 0, gpus }, ..Demand::default() };
+        let told: Vec<String> = hosts
+            .iter()
+            .map(|(host, names)| format!("{} {} {names:?}", host.host, host.state()))
+            .collect();
+        let demand = |cores, gpus| Demand {
+            resources: Resources { cores, memory_mib: 0, gpus },
+            ..Demand::default()
+        };
         let lack = |cores, gpus| super::lack(&partitions, None, None, &demand(cores, gpus), 1);
         assert_eq!(lack(8, 2), None);
         assert_eq!(lack(9, 0).as_deref(), Some("9 cores; the largest machine of `gpu` has 8"));
@@ -142,7 +155,10 @@ pub mod tests {
                 .unwrap()
                 .contains("no machine of `gpu`")
         );
-        assert_eq!(super::lack(&partitions, Some("machine"), Some(&choice), &demand(1, 0), 1), None);
+        assert_eq!(
+            super::lack(&partitions, Some("machine"), Some(&choice), &demand(1, 0), 1),
+            None
+        );
         assert_eq!(partitions.named(&["x".to_owned(), "machine".to_owned()]), Some("machine"));
         assert_eq!(told, [r#"n1 idle ["machine"]"#, r#"n2 mixed ["gpu", "machine"]"#]);
     }

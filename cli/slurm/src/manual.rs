@@ -32,15 +32,18 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("submitit", "single functions and arrays; a failure and a cancellation"),
     (
         "snakemake-executor-plugin-slurm",
-        "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and jobs over their memory and time",
+        "workflows of single jobs and of arrays, with an account; a failure, a cancellation, and \
+         jobs over their memory and time",
     ),
     ("dask-jobqueue", "a map on two workers"),
     ("hydra-submitit-launcher", "a sweep with the defaults; jobs over their memory and time"),
     ("parsl", "functions in a block of `srun`; a failure, and the end of the block"),
 ];
 /// Programs that no test runs.
-const BY_HAND: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, \
-    pysqa 1.1.1, qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0. The monitors slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
+const BY_HAND: &str = "These have run a few jobs each, but have no automatic test: Cromwell 89, \
+                       executorlib 1.11.0, ipyparallel 9.2.0, psij-python 0.9.11, pysqa 1.1.1, \
+                       qtoolkit 0.1.7, reframe-hpc 4.10.4 and toil 9.6.0. The monitors \
+                       slurm-viewer 1.0.4 and slurmtui 0.6.3 were tried by hand too.";
 
 fn cell(text: &str) -> String {
     text.replace('|', "\\|")
@@ -77,7 +80,8 @@ fn write_command(page: &mut String, command: &Command) {
         }
         write!(page, "\n| {title} | {note} |\n| --- | --- |\n").expect("text grows");
         for known in known {
-            writeln!(page, "| `{}` | {} |", cell(&written(known)), cell(known.note)).expect("text grows");
+            writeln!(page, "| `{}` | {} |", cell(&written(known)), cell(known.note))
+                .expect("text grows");
         }
     }
 }
@@ -90,7 +94,8 @@ fn the_manual_has_all_options_of_slurm() {
     page.push_str("\n| program | tested with |\n| --- | --- |\n");
     for (name, what) in PROGRAMS {
         let version = PINNED.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=="));
-        writeln!(page, "| {name} {} | {what} |", version.expect("it is installed")).expect("text grows");
+        writeln!(page, "| {name} {} | {what} |", version.expect("it is installed"))
+            .expect("text grows");
     }
     writeln!(page, "\n{BY_HAND}").expect("text grows");
     COMMANDS.into_iter().for_each(|command| write_command(&mut page, command));

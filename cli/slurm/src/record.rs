@@ -79,7 +79,8 @@ impl Queue {
 
 impl Job {
     fn new(mut view: JobView) -> Job {
-        let resources = Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
+        let resources =
+            Resources { cores: view.cores, memory_mib: view.memory_mib, gpus: view.gpus };
         let order = view.slurm.take().unwrap_or_else(|| Order {
             array: view.array.take().map(Box::new),
             ..Order::of_other_job(resources)
@@ -101,17 +102,22 @@ impl Job {
     /// Whether the job's tasks are numbered. Tasks from other interfaces may have arbitrary names.
     fn is_array(&self) -> bool {
         let is_number = |task: &Task| task.task.parse::<u64>().is_ok();
-        let waiting: u64 = self.waiting.iter().map(|waiting| waiting.last - waiting.first + 1).sum();
+        let waiting: u64 =
+            self.waiting.iter().map(|waiting| waiting.last - waiting.first + 1).sum();
         self.order.array.is_some()
-            || (self.tasks.len() as u64 + waiting + self.omitted > 1 && self.tasks.iter().all(is_number))
+            || (self.tasks.len() as u64 + waiting + self.omitted > 1
+                && self.tasks.iter().all(is_number))
     }
 }
 
 fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
-    let row = |part, task: Task, state, reason| Row { job: job.clone(), part, state, reason, task, now };
+    let row =
+        |part, task: Task, state, reason| Row { job: job.clone(), part, state, reason, task, now };
     let of_waiting = |waiting: &WaitingTasks| match job.is_over() {
         true => State::of_unstarted(job.standing),
-        false if job.is_behind && waiting.why == WaitCause::Resources => (State::Pending, Reason::Priority),
+        false if job.is_behind && waiting.why == WaitCause::Resources => {
+            (State::Pending, Reason::Priority)
+        }
         false => State::of_waiting(waiting.why),
     };
     if !job.is_array() {
@@ -137,7 +143,9 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
         let task = || Task { ended, ..Task::default() };
         if each {
             let numbers = waiting.first..=waiting.last;
-            rows.extend(numbers.map(|number| row(Part::One(number), task(), standing.0, standing.1)));
+            rows.extend(
+                numbers.map(|number| row(Part::One(number), task(), standing.0, standing.1)),
+            );
             continue;
         }
         let text = match waiting.last {
@@ -153,7 +161,12 @@ fn rows(job: &Rc<Job>, now: u64, each: bool) -> Vec<Row> {
     for (text, (state, reason)) in ranges {
         let most = most.map_or_else(String::new, |most| format!("%{most}"));
         let ended = job.ended.filter(|_| !state.is_open());
-        rows.push(row(Part::Some(format!("{text}{most}")), Task { ended, ..Task::default() }, state, reason));
+        rows.push(row(
+            Part::Some(format!("{text}{most}")),
+            Task { ended, ..Task::default() },
+            state,
+            reason,
+        ));
     }
     let mut begun: Vec<(u64, &Task)> =
         job.tasks.iter().filter_map(|task| Some((task.task.parse().ok()?, task))).collect();
@@ -200,7 +213,9 @@ impl Row {
     /// From when the job waited only for machines or limits; `None` while that is not known.
     pub fn eligible(&self) -> Option<u64> {
         match self.reason {
-            Reason::Dependency | Reason::DependencyNever | Reason::Held | Reason::HeldByCluster => None,
+            Reason::Dependency | Reason::DependencyNever | Reason::Held | Reason::HeldByCluster => {
+                None
+            }
             Reason::Begin => self.job.starts_at,
             _ => Some(self.job.eligible.unwrap_or(self.job.created)),
         }
@@ -288,7 +303,8 @@ impl Row {
     }
 
     pub fn total(&self) -> Resources {
-        (0..self.nodes() as usize).fold(Resources::default(), |sum, index| sum.plus(&self.on_host(index)))
+        (0..self.nodes() as usize)
+            .fold(Resources::default(), |sum, index| sum.plus(&self.on_host(index)))
     }
 
     /// The job id and task id of this row's latest run, encoded for a URL path.
@@ -371,7 +387,8 @@ pub mod tests {
         job["standing"] = json!("cancelled");
         assert_eq!(told(&job), ["3 CANCELLED None"]);
         job["waiting"] = json!([]);
-        job["tasks"] = json!([{ "task": "a", "state": "completed" }, { "task": "b", "state": "running" }]);
+        job["tasks"] =
+            json!([{ "task": "a", "state": "completed" }, { "task": "b", "state": "running" }]);
         job["standing"] = json!("running");
         job["state"] = json!("active");
         assert_eq!(told(&job), ["3 RUNNING None"]);

@@ -38,7 +38,8 @@ impl Shares {
             .map_or(0, |share| share.core_seconds)
     }
 
-    /// The fair-share factor, as in Slurm: 1 for the person with the least usage, and lower for each following rank.
+    /// The fair-share factor, as in Slurm: 1 for the person with the least usage, and lower for
+    /// each following rank.
     fn factor(&self, person: Option<&str>) -> f64 {
         let used = self.used_by(person);
         1.0 - self.people.iter().filter(|share| share.core_seconds < used).count() as f64

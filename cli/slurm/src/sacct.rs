@@ -1,4 +1,5 @@
-//! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that the cluster still keeps.
+//! `sacct`: the history of jobs. There is no accounting database, so it shows only the jobs that
+//! the cluster still keeps.
 
 use crate::call::{self, Call, Command};
 use crate::record::Row;
@@ -76,7 +77,8 @@ const OPTIONS: &[OptionSpec] = &[
 
 const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF: &str = "JobID,State,ExitCode";
-const LONG: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,TotalCPU,State,ExitCode,NodeList";
+const LONG: &str = "JobID,JobName,Partition,User,Submit,Start,End,Elapsed,AllocCPUS,ReqMem,MaxRSS,\
+                    TotalCPU,State,ExitCode,NodeList";
 
 const COLUMNS: Columns = &[
     ("Account", 10),
@@ -174,12 +176,13 @@ async fn list(call: Call) -> anyhow::Result<String> {
     let is_json = json::is_wanted(&call)?;
     let now = clock::wall().0;
     let time = |name: &str| {
-        let read =
-            |text| moments::read(text, now).with_context(|| format!("Invalid time specification: {text}"));
+        let read = |text| {
+            moments::read(text, now).with_context(|| format!("Invalid time specification: {text}"))
+        };
         call.get(name).map(read).transpose()
     };
-    let since =
-        time("starttime")?.or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
+    let since = time("starttime")?
+        .or_else(|| moments::read("today", now).filter(|_| selection.ids.is_empty()));
     let since = since.unwrap_or(0);
     let until = time("endtime")?.unwrap_or(u64::MAX);
     let client = call::client()?;
@@ -202,13 +205,20 @@ async fn list(call: Call) -> anyhow::Result<String> {
     for (mut row, mut steps) in rows.into_iter().zip(steps) {
         if call.has("truncate") {
             let of_job = [Some(&mut row.now), row.task.started.as_mut(), row.task.ended.as_mut()];
-            let of_steps =
-                steps.iter_mut().flat_map(|step| [Some(&mut step.record.started), step.ended.as_mut()]);
-            of_job.into_iter().chain(of_steps).flatten().for_each(|at| *at = since.max(*at).min(until));
+            let of_steps = steps
+                .iter_mut()
+                .flat_map(|step| [Some(&mut step.record.started), step.ended.as_mut()]);
+            of_job
+                .into_iter()
+                .chain(of_steps)
+                .flatten()
+                .for_each(|at| *at = since.max(*at).min(until));
         }
 
-        let shown: Vec<_> =
-            steps.iter().filter(|step| shows_steps && selection.has_step(&row, Some(step.id))).collect();
+        let shown: Vec<_> = steps
+            .iter()
+            .filter(|step| shows_steps && selection.has_step(&row, Some(step.id)))
+            .collect();
         if is_json {
             objects.push(json::accounting::job(&row, &steps, &shown));
             continue;
@@ -234,7 +244,12 @@ fn new_table(call: &Call) -> anyhow::Result<Table> {
 }
 
 /// Formats the columns that are computed in the same way for jobs and steps.
-fn of_either(row: &Row, name: &str, (elapsed, cpus): (u64, u32), (cpu_ms, kernel_ms): (u64, u64)) -> String {
+fn of_either(
+    row: &Row,
+    name: &str,
+    (elapsed, cpus): (u64, u32),
+    (cpu_ms, kernel_ms): (u64, u64),
+) -> String {
     match name {
         "Account" => row.job.order.account.clone().unwrap_or_default(),
         "AllocCPUS" | "NCPUS" | "ReqCPUS" => cpus.to_string(),
@@ -255,8 +270,10 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
     let job = &row.job;
     let order = &row.job.order;
     let task = &row.task;
-    let time = |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
-    let limit = |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
+    let time =
+        |at: Option<u64>| at.map_or_else(|| "Unknown".to_owned(), |at| style.clock.write(at));
+    let limit =
+        |write: fn(u64) -> String| row.limit_s().map_or_else(|| "UNLIMITED".to_owned(), write);
     match name {
         "JobID" | "JobIDRaw" => row.id(),
         "JobName" => job.name.clone(),
@@ -274,9 +291,9 @@ fn of_job(row: &Row, steps: &[Step], name: &str, style: &Style) -> String {
         "Start" if task.started.is_none() && !row.state.is_open() => "None".to_owned(),
         "Start" => time(task.started),
         "End" => time(task.ended),
-        "Planned" | "Reserved" => {
-            times::long(task.started.or(task.ended).unwrap_or(row.now).saturating_sub(job.created) / 1_000)
-        }
+        "Planned" | "Reserved" => times::long(
+            task.started.or(task.ended).unwrap_or(row.now).saturating_sub(job.created) / 1_000,
+        ),
         "Timelimit" => limit(times::long),
         "TimelimitRaw" => limit(|seconds| seconds.div_ceil(60).to_string()),
         "ReqMem" => style.units.requested(row.memory_kib()),
@@ -305,7 +322,8 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
     let record = &step.record;
     let peak = step.peak_kib.map(|kib| style.units.measured(kib));
     let cpu = |tasks: u32| times::long(step.cpu_ms.0 / u64::from(tasks.max(1)) / 1_000);
-    // Only the largest process is measured, so omit memory from the mean and the sum of several tasks.
+    // Only the largest process is measured, so omit memory from the mean and the sum of several
+    // tasks.
     let usage = |cpu: Option<String>, has_memory: bool| {
         let memory = peak.as_ref().filter(|_| has_memory).map(|peak| format!("mem={peak}"));
         cpu.map(|cpu| format!("cpu={cpu}")).into_iter().chain(memory).collect::<Vec<_>>().join(",")
@@ -314,7 +332,11 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
     match name {
         "JobID" | "JobIDRaw" => step.id_in(row),
         "JobName" => record.name.clone(),
-        "State" if record.end.is_some_and(|end| end.cause == crate::order::steps::StepCause::Cancelled) => {
+        "State"
+            if record
+                .end
+                .is_some_and(|end| end.cause == crate::order::steps::StepCause::Cancelled) =>
+        {
             format!("CANCELLED by {}", uid(row))
         }
         "State" => step.state.long().to_owned(),
@@ -362,8 +384,9 @@ mod tests {
     fn columns_are_those_that_programs_ask_for() {
         assert_eq!(
             printed("-o JobID,State,NodeList --parsable2 -j 12"),
-            "JobID|State|NodeList\n12_[3,5-9%2]|PENDING|None assigned\n12_2|FAILED|n1\n12_2.batch|FAILED|n1\n\
-             12_10|RUNNING|n1\n12_10.batch|RUNNING|n1\n"
+            "JobID|State|NodeList\n12_[3,5-9%2]|PENDING|None \
+             assigned\n12_2|FAILED|n1\n12_2.batch|FAILED|n1\n12_10|RUNNING|n1\n12_10.\
+             batch|RUNNING|n1\n"
         );
         assert_eq!(
             printed("-X --parsable2 --noheader --format=JobIdRaw,State,exitcode").lines().nth(1),

@@ -21,7 +21,8 @@ use lote_jobs::submit::slurm::{OPTIONS, foreign_directive};
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub const COMMAND: Command = Command { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
+pub const COMMAND: Command =
+    Command { name: "sbatch", options: OPTIONS, operands: "[SCRIPT [ARGUMENT…]]" };
 
 const LOOK_FIRST: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -38,20 +39,23 @@ pub fn main(words: &[String]) -> ExitCode {
 }
 
 pub fn failed(why: impl std::fmt::Display) -> End {
-    let lines = why.to_string().lines().map(|line| format!("sbatch: error: {line}")).collect::<Vec<_>>();
+    let lines =
+        why.to_string().lines().map(|line| format!("sbatch: error: {line}")).collect::<Vec<_>>();
     End::Failed(lines.join("\n"))
 }
 
 pub fn refused(error: &anyhow::Error) -> End {
     if let Some(Unconfirmed { why, .. }) = error.downcast_ref() {
         return failed(format!(
-            "It is not known whether the job was submitted: {why}\nLook with `squeue --me` and `sacct` before you submit it again"
+            "It is not known whether the job was submitted: {why}\nLook with `squeue --me` and \
+             `sacct` before you submit it again"
         ));
     }
     match code_of(error) {
         "JobNotFound" | "TaskNotFound" => dependency_problem(call::said(error)),
         "PoolNotFound" => failed(format!(
-            "invalid partition specified: {}\nBatch job submission failed: Invalid partition name specified",
+            "invalid partition specified: {}\nBatch job submission failed: Invalid partition name \
+             specified",
             lote_client::refused::text(error)
         )),
         _ => failed(format!("Batch job submission failed: {}", call::said(error))),
@@ -72,7 +76,8 @@ async fn run(call: Call) -> Result<u8, End> {
         && let Some((line, text)) = foreign_directive(&text)
     {
         eprintln!(
-            "sbatch: warning: line {line} of the script, `{text}`, and others like it are not followed; write #SBATCH lines"
+            "sbatch: warning: line {line} of the script, `{text}`, and others like it are not \
+             followed; write #SBATCH lines"
         );
     }
 
@@ -84,7 +89,8 @@ async fn run(call: Call) -> Result<u8, End> {
         return Ok(0);
     }
 
-    let number = submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default();
+    let number =
+        submit.batch.as_ref().and_then(|batch| batch.number.get().copied()).unwrap_or_default();
     if options.has("parsable") {
         println!("{number}");
     } else if !options.has("quiet") {

@@ -17,7 +17,8 @@ use lote_shared::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
 
-pub const COMMAND: Command = Command { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
+pub const COMMAND: Command =
+    Command { name: "scancel", options: OPTIONS, operands: "[JOB[.STEP]…]" };
 
 const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "jobs of this account"),
@@ -94,7 +95,12 @@ async fn run(call: &Call) -> anyhow::Result<()> {
     results.into_iter().collect()
 }
 
-async fn send(client: &Client, call: &Call, mut selection: Selection, signal: Signal) -> anyhow::Result<()> {
+async fn send(
+    client: &Client,
+    call: &Call,
+    mut selection: Selection,
+    signal: Signal,
+) -> anyhow::Result<()> {
     selection.filter.open = true;
     let rows = selection.rows_once_started(client, TaskDetail::Open).await?;
     let running: Vec<&Row> = rows.iter().filter(|row| row.state == State::Running).collect();
@@ -102,16 +108,23 @@ async fn send(client: &Client, call: &Call, mut selection: Selection, signal: Si
         eprintln!("scancel: Signal {} to job {}", signal.signal, row.id());
     }
     let tasks = running.iter().flat_map(|row| {
-        let tasks =
-            if row.part == Part::Whole { &row.job.tasks[..] } else { std::slice::from_ref(&row.task) };
-        tasks.iter().filter(|task| State::of_task(task).0 == State::Running).map(|task| (&**row.job, task))
+        let tasks = if row.part == Part::Whole {
+            &row.job.tasks[..]
+        } else {
+            std::slice::from_ref(&row.task)
+        };
+        tasks
+            .iter()
+            .filter(|task| State::of_task(task).0 == State::Running)
+            .map(|task| (&**row.job, task))
     });
     let sent = signal::send(client, tasks, signal).await?;
     for id in selection.ids.iter().filter(|id| !running.iter().any(|row| id.names(row))) {
         let waits = rows.iter().any(|row| id.names(row) && row.state == State::Pending);
         ensure!(
             !waits,
-            "Kill job error on job id {}: Job is pending execution; without --signal it is cancelled",
+            "Kill job error on job id {}: Job is pending execution; without --signal it is \
+             cancelled",
             id.job
         );
         ensure!(call.has("quiet"), "Kill job error on job id {}: Invalid job id specified", id.job);
@@ -122,7 +135,8 @@ async fn send(client: &Client, call: &Call, mut selection: Selection, signal: Si
             bail!("Kill job error on job step id {}.{step}: Invalid job id specified", row.id())
         }
         (SignalTarget::Steps, Some(_)) => eprintln!(
-            "scancel: warning: no step runs, so no process got the signal; --batch and --full reach the script"
+            "scancel: warning: no step runs, so no process got the signal; --batch and --full \
+             reach the script"
         ),
         _ => {}
     }
@@ -139,7 +153,8 @@ async fn cancel(client: &Client, call: &Call, mut selection: Selection) -> anyho
     }
     selection.filter.open = true;
     let rows = selection.queue(client, TaskDetail::Open).await?.rows(true);
-    let meant: Vec<&Row> = rows.iter().filter(|row| row.state.is_open() && selection.passes(row)).collect();
+    let meant: Vec<&Row> =
+        rows.iter().filter(|row| row.state.is_open() && selection.passes(row)).collect();
     for row in meant.iter().filter(|_| call.has("verbose")) {
         eprintln!("scancel: Terminating job {}", row.id());
     }
@@ -171,7 +186,8 @@ async fn end_jobs(client: &Client, filter: JobFilter) -> anyhow::Result<()> {
     if lines.is_empty() { Ok(()) } else { Err(anyhow!(lines.join("\nscancel: error: "))) }
 }
 
-/// Cancels a whole job if all of its remaining tasks are selected, and single tasks otherwise. Rows are grouped by job.
+/// Cancels a whole job if all of its remaining tasks are selected, and single tasks otherwise. Rows
+/// are grouped by job.
 async fn end(client: &Client, rows: &[Row], meant: &[&Row]) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for tasks in meant.chunk_by(|one, other| one.job.number == other.job.number) {

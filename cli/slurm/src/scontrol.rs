@@ -32,7 +32,12 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("future", 'F', Nothing, "there are no future nodes"),
     works("help", 'h', Nothing, "names the options that work"),
     ignored("hide", ' ', Nothing, "no partition is hidden"),
-    works("json", ' ', Maybe, "prints JSON for `show job`, `step`, `node`, `partition` and `reservation`"),
+    works(
+        "json",
+        ' ',
+        Maybe,
+        "prints JSON for `show job`, `step`, `node`, `partition` and `reservation`",
+    ),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("oneliner", 'o', Nothing, "a line for each"),
     ignored("quiet", 'Q', Nothing, "only errors are printed"),
@@ -59,7 +64,10 @@ pub const WORDS: &[(&str, &str)] = &[
     ("requeue N", "starts a job, or a task of an array, again; also after its end"),
     ("requeuehold N", "the same, but the job then waits for `release`"),
     ("update JobId=N NAME=VALUE…", update::MEMBERS),
-    ("update NodeName=LIST State=DRAIN Reason=TEXT", "drains hosts; `State=RESUME` takes that back"),
+    (
+        "update NodeName=LIST State=DRAIN Reason=TEXT",
+        "drains hosts; `State=RESUME` takes that back",
+    ),
     (
         "reboot ASAP [Reason=TEXT] LIST",
         "as `lote host reboot`: drains hosts, reboots each when it is idle, and resumes it",
@@ -69,7 +77,8 @@ pub const WORDS: &[(&str, &str)] = &[
     ("version", "the release of Slurm whose commands these are like"),
 ];
 
-/// The error codes with which the cluster refuses to restart a task in its own job, so that a retry job is needed.
+/// The error codes with which the cluster refuses to restart a task in its own job, so that a retry
+/// job is needed.
 const NEEDS_A_RETRY: [&str; 3] = ["JobCompleted", "JobBeingTerminated", "TaskSucceeded"];
 /// Exclusive upper limit for the task indexes of an array.
 const ARRAY_MAX: u64 = 4_000_001;
@@ -92,14 +101,26 @@ enum Form {
 
 impl Form {
     fn of(call: &Call, words: &[&str]) -> Result<Form, End> {
-        const WITH_JSON: [&str; 8] =
-            ["jobs", "jobid", "steps", "nodes", "nodename", "partitions", "partitionname", "reservations"];
+        const WITH_JSON: [&str; 8] = [
+            "jobs",
+            "jobid",
+            "steps",
+            "nodes",
+            "nodename",
+            "partitions",
+            "partitionname",
+            "reservations",
+        ];
         if !json::is_wanted(call).map_err(failed)? {
             return Ok(if call.has("oneliner") { Form::Lines } else { Form::Blocks });
         }
         match words {
-            ["show", what, ..] if WITH_JSON.iter().any(|whole| begins(what, whole)) => Ok(Form::Json),
-            _ => Err(failed("--json works only with show job, step, node, partition and reservation")),
+            ["show", what, ..] if WITH_JSON.iter().any(|whole| begins(what, whole)) => {
+                Ok(Form::Json)
+            }
+            _ => Err(failed(
+                "--json works only with show job, step, node, partition and reservation",
+            )),
         }
     }
 }
@@ -113,11 +134,15 @@ fn run(call: &Call) -> Result<String, End> {
         ["show", "config"] => Ok(config()),
         ["show", what, list @ ..] if begins(what, "hostnames") => hostnames(list),
         ["show", "hostlist", names @ ..] => Ok(hostlist::fold(&expanded(&names.join(","))?) + "\n"),
-        ["write", "batch_script", job, file @ ..] => call::talk(write_script(job, file.first().copied())),
-        ["create" | "delete", what, ..] if what.to_lowercase().starts_with("res") => {
-            Err(failed("reservations are not supported; `lote host drain --at` keeps a machine free"))
+        ["write", "batch_script", job, file @ ..] => {
+            call::talk(write_script(job, file.first().copied()))
         }
-        ["show", "hostlistsorted", names @ ..] => Ok(hostlist::join(expanded(&names.join(","))?) + "\n"),
+        ["create" | "delete", what, ..] if what.to_lowercase().starts_with("res") => Err(failed(
+            "reservations are not supported; `lote host drain --at` keeps a machine free",
+        )),
+        ["show", "hostlistsorted", names @ ..] => {
+            Ok(hostlist::join(expanded(&names.join(","))?) + "\n")
+        }
         ["show", what, ..] if begins(what, "reservations") && form == Form::Json => {
             Ok(json::document("reservations", []))
         }
@@ -146,18 +171,19 @@ fn run(call: &Call) -> Result<String, End> {
         [verb @ ("hold" | "uhold" | "release" | "requeue" | "requeuehold"), texts @ ..]
             if !texts.is_empty() =>
         {
-            let texts: Vec<String> = texts.iter().flat_map(|text| split(text)).map(str::to_owned).collect();
+            let texts: Vec<String> =
+                texts.iter().flat_map(|text| split(text)).map(str::to_owned).collect();
             call::talk(change(verb, texts))
         }
-        ["update", changes @ ..] if !changes.is_empty() => {
-            call::talk(async { update::update(&connect().await?, changes).await.map(|()| String::new()) })
-        }
+        ["update", changes @ ..] if !changes.is_empty() => call::talk(async {
+            update::update(&connect().await?, changes).await.map(|()| String::new())
+        }),
         [verb, ..] if WORDS.iter().any(|(word, _)| word.split(' ').next() == Some(*verb)) => {
             Err(failed(format!("too few arguments for keyword:{verb}")))
         }
-        [verb, ..] => {
-            Err(failed(format!("{verb} has no equal here; `lote --help` has the commands of the cluster")))
-        }
+        [verb, ..] => Err(failed(format!(
+            "{verb} has no equal here; `lote --help` has the commands of the cluster"
+        ))),
         [] => Err(failed("it has no command line of its own; `scontrol show job` shows jobs")),
     }
 }
@@ -171,8 +197,9 @@ fn spelled_out(words: &[String]) -> Vec<String> {
         .map_or_else(|| verb.to_lowercase(), str::to_owned);
     match rest.split_first().filter(|_| verb == "show") {
         Some((what, rest)) => {
-            let (what, name) =
-                what.split_once('=').map_or((&**what, None), |(what, name)| (what, Some(name.to_owned())));
+            let (what, name) = what
+                .split_once('=')
+                .map_or((&**what, None), |(what, name)| (what, Some(name.to_owned())));
             [&[verb, what.to_lowercase()], name.as_slice(), rest].concat()
         }
         None => [&[verb], rest].concat(),
@@ -219,8 +246,9 @@ fn config() -> String {
 }
 
 fn hostnames(list: &[&str]) -> Result<String, End> {
-    let variable =
-        || ["SLURM_NODELIST", "SLURM_JOB_NODELIST"].iter().find_map(|name| std::env::var(name).ok());
+    let variable = || {
+        ["SLURM_NODELIST", "SLURM_JOB_NODELIST"].iter().find_map(|name| std::env::var(name).ok())
+    };
     let list = if list.is_empty() { variable() } else { Some(list.join(",")) };
     let list = list.ok_or_else(|| failed("name hosts, as SLURM_NODELIST is not set"))?;
     Ok(expanded(&list)?.iter().map(|host| format!("{host}\n")).collect())
@@ -233,24 +261,32 @@ fn expanded(list: &str) -> Result<Vec<String>, End> {
 /// Formats a block of `Name=Value` pairs, several per line.
 fn block(lines: &[Vec<(&str, String)>], form: Form) -> String {
     let lines = lines.iter().map(|pairs| {
-        pairs.iter().map(|(name, value)| format!("{name}={}", one_line(value))).collect::<Vec<_>>().join(" ")
+        pairs
+            .iter()
+            .map(|(name, value)| format!("{name}={}", one_line(value)))
+            .collect::<Vec<_>>()
+            .join(" ")
     });
     let lines: Vec<String> = lines.collect();
     if form == Form::Lines { lines.join(" ") + "\n" } else { lines.join("\n   ") + "\n\n" }
 }
 
 async fn connect() -> Result<Client, End> {
-    call::client().map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))
+    call::client()
+        .map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))
 }
 
 async fn jobs(wanted: Option<String>, form: Form) -> Result<String, End> {
     let unknown = || End::Failed("slurm_load_jobs error: Invalid job id specified".to_owned());
     let mut selection = Selection::of_ids(wanted.as_deref()).map_err(|_| unknown())?;
-    // Fetch the terminating signal only for a named job, because the coordinator must read it from disk.
+    // Fetch the terminating signal only for a named job, because the coordinator must read it from
+    // disk.
     let detail = if wanted.is_some() { TaskDetail::Usage } else { TaskDetail::All };
     let queue = selection.queue(&connect().await?, detail).await;
     let rows = selection.rows(
-        queue.map_err(|error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error))))?,
+        queue.map_err(|error| {
+            End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)))
+        })?,
         false,
     );
     if wanted.is_some() && (rows.is_empty() || selection.ids.is_empty()) {
@@ -282,7 +318,8 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
     if let Some(index) = row.index() {
         first.extend([("ArrayJobId", job.number.to_string()), ("ArrayTaskId", index)]);
         first.extend(
-            (job.max_parallel_tasks > 0).then(|| ("ArrayTaskThrottle", job.max_parallel_tasks.to_string())),
+            (job.max_parallel_tasks > 0)
+                .then(|| ("ArrayTaskThrottle", job.max_parallel_tasks.to_string())),
         );
     }
     first.push(("JobName", job.name.clone()));
@@ -318,9 +355,13 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
             ("TimeMin", "N/A".to_owned()),
         ],
         vec![("SubmitTime", time(Some(job.created))), ("EligibleTime", time(row.eligible()))],
-        // A job that ended without running shows its end time in both fields, because programs expect dates.
+        // A job that ended without running shows its end time in both fields, because programs
+        // expect dates.
         vec![("StartTime", time(row.start().or(row.task.ended))), ("EndTime", time(row.end()))],
-        vec![("Partition", job.pool.clone()), ("AllocNode:Sid", format!("{}:0", order.submit_host))],
+        vec![
+            ("Partition", job.pool.clone()),
+            ("AllocNode:Sid", format!("{}:0", order.submit_host)),
+        ],
         vec![
             ("ReqNodeList", list(|hosts| &hosts.names)),
             ("ExcNodeList", list(|hosts| &hosts.except)),
@@ -338,7 +379,10 @@ fn of_job<'a>(row: &Row, clock: &Clock) -> Vec<Vec<(&'a str, String)>> {
         ],
         vec![("ReqTRES", tres(row, style.units))],
         vec![("AllocTRES", label(&row.task.started.map(|_| tres(row, style.units))))],
-        vec![("MinCPUsNode", order.cpus_per_task.unwrap_or(1).to_string()), (memory, field("minmemory"))],
+        vec![
+            ("MinCPUsNode", order.cpus_per_task.unwrap_or(1).to_string()),
+            (memory, field("minmemory")),
+        ],
         vec![("Command", order.command.clone())],
         vec![("WorkDir", order.work_dir.clone())],
         vec![("Comment", order.comment.clone().unwrap_or_default())],
@@ -395,39 +439,53 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
     let unknown = |text: &str| End::Failed(format!("Invalid job id specified for job {text}"));
     let client = connect().await?;
     for text in texts {
-        let named = job_and_index(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
+        let named =
+            job_and_index(text.trim_start_matches("JobId=")).ok_or_else(|| unknown(&text))?;
         let (job, index) = elements::resolve_one(&client, named).await?;
         let queue = ask(&client, JobQuery::numbers([job])).await?;
         let rows = queue.rows(true);
-        let tasks = index.as_deref().map(dependency::tasks).transpose().map_err(failed)?.unwrap_or_default();
-        let is_meant = |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
+        let tasks = index
+            .as_deref()
+            .map(dependency::tasks)
+            .transpose()
+            .map_err(failed)?
+            .unwrap_or_default();
+        let is_meant =
+            |row: &&Row| tasks.is_empty() || tasks.iter().any(|task| covers(row, task.as_str()));
         let rows: Vec<&Row> = rows.iter().filter(is_meant).collect();
         let Some(first) = rows.first() else { return Err(unknown(&text)) };
-        let refuse = |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
+        let refuse =
+            |error: anyhow::Error| End::Failed(format!("{} for job {text}", call::said(&error)));
         let is_held = verb == "requeuehold";
         if is_held {
-            match jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone())).await {
+            match jobs::start::change(&client, &first.job.id, &StartChange::Hold(tasks.clone()))
+                .await
+            {
                 // The retry below holds the tasks of a run that has ended.
                 Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => {}
                 Err(error)
-                    if code_of(&error) == "TaskNotFound" && rows.iter().all(|row| !row.state.is_open()) => {}
+                    if code_of(&error) == "TaskNotFound"
+                        && rows.iter().all(|row| !row.state.is_open()) => {}
                 answer => drop(answer.map_err(refuse)?),
             }
         }
         match verb {
             "requeue" | "requeuehold" => {
-                // Requeue a single task even if it seems not to have started: it may be requeueing itself before its start is reported.
+                // Requeue a single task even if it seems not to have started: it may be requeueing
+                // itself before its start is reported.
                 let is_alone = rows.len() == 1;
                 let latest = Latest::of(&client, &first.job.id).await.map_err(refuse)?;
                 let mut ended = Vec::new();
                 for row in rows.iter().filter(|row| is_alone || row.task.started.is_some()) {
                     let task = match row.part {
                         Part::One(index) => index.to_string(),
-                        // The row has no task id until the start is reported; a job's only task has the id 1.
+                        // The row has no task id until the start is reported; a job's only task has
+                        // the id 1.
                         _ if row.task.task.is_empty() => "1".to_owned(),
                         _ => row.task.task.clone(),
                     };
-                    let path = format!("/jobs/{}/tasks/{}/requeue", part(latest.run(&task)), part(&task));
+                    let path =
+                        format!("/jobs/{}/tasks/{}/requeue", part(latest.run(&task)), part(&task));
                     match client.post(&path, &json!({})).await {
                         Err(error) if NEEDS_A_RETRY.contains(&code_of(&error)) => ended.push(task),
                         answer => drop(answer.map_err(refuse)?),
@@ -445,8 +503,11 @@ async fn change(verb: &str, texts: Vec<String>) -> Result<String, End> {
                 }
             }
             _ => {
-                let change =
-                    if verb == "release" { StartChange::Release(tasks) } else { StartChange::Hold(tasks) };
+                let change = if verb == "release" {
+                    StartChange::Release(tasks)
+                } else {
+                    StartChange::Hold(tasks)
+                };
                 jobs::start::change(&client, &first.job.id, &change).await.map_err(refuse)?;
             }
         }

@@ -45,7 +45,8 @@ impl Id {
         // The only task of a job that is not an array has the id 1.
         let index = if let Part::One(index) = row.part { index } else { 1 };
         let has = |range: &Range| {
-            (range.first..=range.last).contains(&index) && (index - range.first).is_multiple_of(range.step)
+            (range.first..=range.last).contains(&index)
+                && (index - range.first).is_multiple_of(range.step)
         };
         self.job == row.job.number && (self.tasks.is_empty() || self.tasks.iter().any(has))
     }
@@ -53,7 +54,13 @@ impl Id {
 
 /// Reads `3`, `*` and `1-9:2,12%4`.
 fn ranges(index: &str) -> Option<Vec<Range>> {
-    index.split('%').next()?.split(',').filter(|_| index != "*").map(|range| range.parse().ok()).collect()
+    index
+        .split('%')
+        .next()?
+        .split(',')
+        .filter(|_| index != "*")
+        .map(|range| range.parse().ok())
+        .collect()
 }
 
 /// Splits at the commas outside brackets.
@@ -95,19 +102,33 @@ impl Selection {
     }
 
     /// Reads `--jobs`, the ids in `more`, and the filter options that the commands share.
-    pub fn of_call<'a>(call: &'a Call, more: impl IntoIterator<Item = &'a str>) -> anyhow::Result<Selection> {
+    pub fn of_call<'a>(
+        call: &'a Call,
+        more: impl IntoIterator<Item = &'a str>,
+    ) -> anyhow::Result<Selection> {
         let either = |one: &str, other: &str| [call.all(one), call.all(other)].concat();
         let states = call.get("state").or(call.get("states")).map(State::list).transpose();
         let hosts = call.get("nodelist").unwrap_or_default();
         let jobs = call.options().filter(|(name, _)| *name == "jobs").map(|(_, list)| list);
         let users = call.all("user").iter().map(|name| crate::user::name(name)).collect();
         Ok(Selection {
-            filter: JobFilter { users, names: either("name", "jobname"), pools: call.all("partition"), ..JobFilter::default() },
-            states: states.map_err(|name| anyhow!("Invalid job state specified: {name}; states are PENDING, RUNNING, COMPLETED, FAILED and so on"))?,
+            filter: JobFilter {
+                users,
+                names: either("name", "jobname"),
+                pools: call.all("partition"),
+                ..JobFilter::default()
+            },
+            states: states.map_err(|name| {
+                anyhow!(
+                    "Invalid job state specified: {name}; states are PENDING, RUNNING, COMPLETED, \
+                     FAILED and so on"
+                )
+            })?,
             accounts: either("account", "accounts"),
             qos: call.all("qos"),
             wckeys: either("wckey", "wckeys"),
-            hosts: hostlist::expand(hosts).with_context(|| format!("Invalid node name specified: {hosts}"))?,
+            hosts: hostlist::expand(hosts)
+                .with_context(|| format!("Invalid node name specified: {hosts}"))?,
             ..Selection::of_ids(jobs.chain(more))?
         })
     }
@@ -115,7 +136,9 @@ impl Selection {
     /// Whether there is a condition that the coordinator's filter does not have.
     pub fn has_row_condition(&self) -> bool {
         self.states.is_some()
-            || [&self.accounts, &self.qos, &self.wckeys, &self.hosts].iter().any(|list| !list.is_empty())
+            || [&self.accounts, &self.qos, &self.wckeys, &self.hosts]
+                .iter()
+                .any(|list| !list.is_empty())
     }
 
     /// Resolves the numbers of array tasks to their arrays, and adds the jobs to the filter.
@@ -136,9 +159,11 @@ impl Selection {
     /// Fetches the jobs that match the filter. A job that queries itself is shown as running.
     pub async fn queue(&mut self, client: &Client, detail: TaskDetail) -> anyhow::Result<Queue> {
         self.resolve(client).await?;
-        let own =
-            variable("AZ_BATCH_JOB_ID").zip(variable("AZ_BATCH_TASK_ID").and_then(|task| task.parse().ok()));
-        let is_own = |job: &JobView, task| own.as_ref().is_some_and(|own| (&own.0, own.1) == (&job.id, task));
+        let own = variable("AZ_BATCH_JOB_ID")
+            .zip(variable("AZ_BATCH_TASK_ID").and_then(|task| task.parse().ok()));
+        let is_own = |job: &JobView, task| {
+            own.as_ref().is_some_and(|own| (&own.0, own.1) == (&job.id, task))
+        };
         Ok(client.jobs_once_started(self.filter.clone().with(detail), is_own).await?.into())
     }
 
@@ -170,7 +195,9 @@ impl Selection {
     }
 
     fn ids_of(&self, job: u64) -> impl Iterator<Item = &Id> {
-        self.ids[self.ids.partition_point(|id| id.job < job)..].iter().take_while(move |id| id.job == job)
+        self.ids[self.ids.partition_point(|id| id.job < job)..]
+            .iter()
+            .take_while(move |id| id.job == job)
     }
 
     pub fn passes(&self, row: &Row) -> bool {
@@ -186,7 +213,9 @@ impl Selection {
     /// Whether this step of a selected row is selected too. `None` stands for the whole job.
     pub fn has_step(&self, row: &Row, step: Option<StepId>) -> bool {
         self.ids.is_empty()
-            || self.ids_of(row.job.number).any(|id| id.names(row) && (id.step.is_none() || id.step == step))
+            || self
+                .ids_of(row.job.number)
+                .any(|id| id.names(row) && (id.step.is_none() || id.step == step))
     }
 }
 
@@ -203,7 +232,8 @@ mod tests {
             ("12_10.0", "12_10"),
             ("12_*", "12_[3,5-9%2] 12_2 12_10"),
         ] {
-            let rows = Selection::of_ids([ids]).unwrap().rows(queue(&serde_json::json!([array()])), false);
+            let rows =
+                Selection::of_ids([ids]).unwrap().rows(queue(&serde_json::json!([array()])), false);
             assert_eq!(rows.iter().map(Row::id).collect::<Vec<_>>().join(" "), expected);
         }
         assert!(["12_", "12_x", "12.", "12.x"].iter().all(|id| Selection::of_ids([*id]).is_err()));

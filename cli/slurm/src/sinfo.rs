@@ -27,7 +27,12 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("hide", ' ', Nothing, "no partition is hidden"),
     refused("iterate", 'i', Value, "`watch sinfo` does it"),
     works("json", ' ', Maybe, "prints JSON, with an entry for each node of each partition"),
-    works("list-reasons", 'R', Nothing, "nodes that are drained or down, with the reason and its time"),
+    works(
+        "list-reasons",
+        'R',
+        Nothing,
+        "nodes that are drained or down, with the reason and its time",
+    ),
     ignored("local", ' ', Nothing, "there is one cluster"),
     works("long", 'l', Nothing, "more columns"),
     ignored("noconvert", ' ', Nothing, "memory is in MB"),
@@ -122,13 +127,15 @@ async fn list(call: Call) -> Result<String, End> {
     let is_json = json::is_wanted(&call).map_err(|error| failed(error.to_string()))?;
     let client = call::client().map_err(|error| failed(call::said(&error)))?;
     let partitions = machines::ask(&client).await.map_err(|error| failed(call::said(&error)))?;
-    let text = if is_json { document(&partitions, &call) } else { table(&partitions, &call, &pieces) };
+    let text =
+        if is_json { document(&partitions, &call) } else { table(&partitions, &call, &pieces) };
     text.map_err(failed)
 }
 
 fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
-    let wrong =
-        |what: String| End::Failed(format!("sinfo: error: Invalid node format specification: {what}"));
+    let wrong = |what: String| {
+        End::Failed(format!("sinfo: error: Invalid node format specification: {what}"))
+    };
     if let Some(format) = call.get("Format") {
         return columns::of_names(format, by_name).map_err(wrong);
     }
@@ -149,7 +156,8 @@ fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>
     let wanted = call.all("partition");
     let list = call.get("nodes").unwrap_or_default();
     let states = call.all("states");
-    let names = hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
+    let names =
+        hostlist::expand(list).ok_or_else(|| format!("Invalid node name specified: {list}"))?;
     let is_wanted = |host: &&Host| {
         (names.is_empty() || names.contains(&host.host))
             && !call.has(if host.state() == "down" { "responding" } else { "dead" })
@@ -162,7 +170,9 @@ fn selected<'a>(partitions: &'a Partitions, call: &Call) -> Result<Vec<Group<'a>
     };
 
     let mut groups = Vec::new();
-    for partition in partitions.partitions.iter().filter(|partition| admits(&wanted, &partition.pool)) {
+    for partition in
+        partitions.partitions.iter().filter(|partition| admits(&wanted, &partition.pool))
+    {
         let mut hosts: Vec<&Host> = partition.hosts.iter().filter(is_wanted).collect();
         hosts.sort_by_key(|host| hostlist::sort_key(&host.host));
         groups.push(Group { partition, is_usual: partition.is_default, hosts });
@@ -181,7 +191,9 @@ fn document(partitions: &Partitions, call: &Call) -> Result<String, String> {
 
 fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Result<String, String> {
     let has = |name: &str| {
-        pieces.iter().any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
+        pieces
+            .iter()
+            .any(|piece| matches!(piece, Piece::Field { field: (own, _), .. } if *own == name))
     };
     // Rows are split only by the columns that are shown.
     let is_by_state = ["statecompact", "statelong"].iter().any(|name| has(name));
@@ -196,8 +208,10 @@ fn table(partitions: &Partitions, call: &Call, pieces: &[Piece<Field>]) -> Resul
                     && (!is_by_state || other.state() == host.state())
                     && (!(has("reason") || has("timestamp")) || other.outage == host.outage)
                     && (!has("gres") || other.gres() == host.gres())
-                    && (!has("gresused") || (other.gres(), other.free_gpus) == (host.gres(), host.free_gpus))
-                    && (!has("allocmem") || other.allocated().memory_mib == host.allocated().memory_mib)
+                    && (!has("gresused")
+                        || (other.gres(), other.free_gpus) == (host.gres(), host.free_gpus))
+                    && (!has("allocmem")
+                        || other.allocated().memory_mib == host.allocated().memory_mib)
                     && (!has("freemem") || other.unused_memory_mib() == host.unused_memory_mib())
                     && (!has("cpusload") || other.load_hundredths() == host.load_hundredths())
                     && (!has("features") || other.labels == host.labels)
@@ -246,9 +260,13 @@ fn value(group: &Group<'_>, name: &str) -> String {
     match name {
         "partition" => format!("{}{}", group.partition.pool, if group.is_usual { "*" } else { "" }),
         "partitionname" => group.partition.pool.clone(),
-        "available" => if group.partition.state == PoolState::Active { "up" } else { "down" }.to_owned(),
+        "available" => {
+            if group.partition.state == PoolState::Active { "up" } else { "down" }.to_owned()
+        }
         "time" => group.partition.max_time_s.map_or_else(|| "infinite".to_owned(), times::short),
-        "defaulttime" => group.partition.default_time_s.map_or_else(|| "n/a".to_owned(), times::short),
+        "defaulttime" => {
+            group.partition.default_time_s.map_or_else(|| "n/a".to_owned(), times::short)
+        }
         "nodes" => hosts().count().to_string(),
         "statecompact" => first.map_or("n/a", |host| host.state_compact()).to_owned(),
         "statelong" => first.map_or("n/a", |host| host.state()).to_owned(),
@@ -271,9 +289,10 @@ fn value(group: &Group<'_>, name: &str) -> String {
         "size" => if group.partition.takes_wide { "1-infinite" } else { "1" }.to_owned(),
         "features" => first.map_or_else(|| "(null)".to_owned(), |host| host.features()),
         "reason" => outage.map_or("none", |outage| &outage.reason).to_owned(),
-        "timestamp" => {
-            outage.map_or_else(|| "Unknown".to_owned(), |outage| Clock::of_environment().write(outage.since))
-        }
+        "timestamp" => outage.map_or_else(
+            || "Unknown".to_owned(),
+            |outage| Clock::of_environment().write(outage.since),
+        ),
         "user" => outage.map_or("Unknown", |_| "root").to_owned(),
         "disk" => "0".to_owned(),
         "version" => crate::VERSION.to_owned(),
@@ -287,7 +306,8 @@ mod tests {
     use crate::machines::tests::partitions;
 
     fn printed(line: &str) -> String {
-        let words: Vec<String> = line.split_whitespace().map(|word| word.replace('~', " ")).collect();
+        let words: Vec<String> =
+            line.split_whitespace().map(|word| word.replace('~', " ")).collect();
         let call = COMMAND.read(&words, false).unwrap();
         table(&partitions(), &call, &pieces(&call).unwrap()).unwrap()
     }
@@ -304,7 +324,10 @@ mod tests {
             printed("").lines().nth(1).map(str::trim_end),
             Some("gpu*         up   infinite      1    mix n2")
         );
-        assert_eq!(printed("-hN -o %N|%t|%c|%P"), "n1|idle|8|machine\nn2|mix|8|gpu*\nn2|idle|8|machine\n");
+        assert_eq!(
+            printed("-hN -o %N|%t|%c|%P"),
+            "n1|idle|8|machine\nn2|mix|8|gpu*\nn2|idle|8|machine\n"
+        );
         assert_eq!(printed("-h -n n1 -o %P"), "machine\n");
     }
 }

@@ -71,7 +71,8 @@ const OPTIONS: &[OptionSpec] = &[
     works("yaml", ' ', Maybe, "the same as --json, which YAML includes"),
 ];
 
-/// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` shows older jobs.
+/// How long ended jobs are shown unless their name is given: Slurm's `MinJobAge`. `sacct` shows
+/// older jobs.
 pub const JOB_AGE_MS: u64 = 5 * 60 * 1_000;
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
@@ -203,7 +204,9 @@ const VARIABLES: [(&str, &str); 6] = [
 ];
 
 async fn list(mut call: Call) -> Result<String, End> {
-    let failed = |error: anyhow::Error| End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)));
+    let failed = |error: anyhow::Error| {
+        End::Failed(format!("slurm_load_jobs error: {}", call::said(&error)))
+    };
     let wrong = |error: anyhow::Error| End::Failed(format!("squeue: error: {error}"));
     call.add_defaults(&VARIABLES, lote_steps::environment::variable);
     let pieces = pieces(&call)?;
@@ -251,16 +254,22 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     let wanted = std::mem::take(&mut selection.filter);
     // Send job numbers without other conditions, so that an empty answer means an unknown job.
     if selection.ids.is_empty() {
-        let since = if wanted.names.len() == 1 { 0 } else { clock::wall().0.saturating_sub(JOB_AGE_MS) };
-        selection.filter =
-            lote_api::filter::JobFilter { open: selection.states.is_none(), since, ..wanted.clone() };
+        let since =
+            if wanted.names.len() == 1 { 0 } else { clock::wall().0.saturating_sub(JOB_AGE_MS) };
+        selection.filter = lote_api::filter::JobFilter {
+            open: selection.states.is_none(),
+            since,
+            ..wanted.clone()
+        };
     }
-    let mut queue =
-        selection.queue(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open }).await?;
+    let mut queue = selection
+        .queue(client, if shows_ended { TaskDetail::All } else { TaskDetail::Open })
+        .await?;
     if !selection.ids.is_empty() {
         queue.jobs.retain(|job| job.ended.is_none_or(|at| at + JOB_AGE_MS > queue.now));
     }
-    // Programs read this error as the end of the job. It is raised only when exactly one job id is given.
+    // Programs read this error as the end of the job. It is raised only when exactly one job id is
+    // given.
     anyhow::ensure!(selection.ids.len() != 1 || !queue.jobs.is_empty(), "Invalid job id specified");
     let mut rows = selection.rows(queue, call.has("array"));
     rows.retain(|row| {
@@ -272,12 +281,15 @@ async fn rows(client: &Client, selection: &mut Selection, call: &Call) -> anyhow
     Ok(rows)
 }
 
-/// The value by which a field is sorted. Durations and amounts are sorted by their size, whatever their unit.
+/// The value by which a field is sorted. Durations and amounts are sorted by their size, whatever
+/// their unit.
 fn sort_value(row: &Row, name: &str) -> String {
     match name {
         "timeused" => row.elapsed().to_string(),
         "timelimit" => row.limit_s().unwrap_or(u64::MAX).to_string(),
-        "timeleft" => row.limit_s().map_or(u64::MAX, |limit| limit.saturating_sub(row.elapsed())).to_string(),
+        "timeleft" => {
+            row.limit_s().map_or(u64::MAX, |limit| limit.saturating_sub(row.elapsed())).to_string()
+        }
         "starttime" => row.start().unwrap_or(u64::MAX).to_string(),
         "endtime" => row.end().unwrap_or(u64::MAX).to_string(),
         _ => value(row, name, &Style { units: Units::Raw, ..Style::default() }),
@@ -293,15 +305,19 @@ pub fn covers(row: &Row, index: &str) -> bool {
         || own.split(',').any(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let range = first.parse::<u64>().ok().zip(last.parse::<u64>().ok());
-            range.zip(number).is_some_and(|((first, last), number)| (first..=last).contains(&number))
+            range
+                .zip(number)
+                .is_some_and(|((first, last), number)| (first..=last).contains(&number))
         })
 }
 
 fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
-    let variable = std::env::var("SQUEUE_FORMAT2").ok().filter(|_| !call.has("long") && !call.has("format"));
+    let variable =
+        std::env::var("SQUEUE_FORMAT2").ok().filter(|_| !call.has("long") && !call.has("format"));
     if let Some(format) = call.get("Format").or(variable.as_deref()) {
-        return columns::of_names(format, by_name)
-            .map_err(|name| End::Failed(format!("squeue: error: Invalid job format specification: {name}")));
+        return columns::of_names(format, by_name).map_err(|name| {
+            End::Failed(format!("squeue: error: Invalid job format specification: {name}"))
+        });
     }
     let usual = if call.has("steps") {
         of_steps::USUAL
@@ -315,8 +331,9 @@ fn pieces(call: &Call) -> Result<Vec<Piece<Field>>, End> {
     let variable = std::env::var("SQUEUE_FORMAT").ok().filter(|_| !call.has("long"));
     let format = call.get("format").or(variable.as_deref()).unwrap_or(usual);
     let all: Vec<String> = FIELDS.iter().map(|(letter, ..)| format!("%{letter}")).collect();
-    columns::of_format(&format.replace("%all", &all.join("|")), by_letter)
-        .map_err(|letter| End::Failed(format!("squeue: error: Invalid job format specification: {letter}")))
+    columns::of_format(&format.replace("%all", &all.join("|")), by_letter).map_err(|letter| {
+        End::Failed(format!("squeue: error: Invalid job format specification: {letter}"))
+    })
 }
 
 fn table(rows: &[Row], pieces: &[Piece<Field>], has_header: bool, style: &Style) -> String {
@@ -338,8 +355,9 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
     let none = || "(null)".to_owned();
     let label = |label: &Option<String>| label.clone().unwrap_or_else(none);
     let time = |at: Option<u64>| at.map_or_else(|| "N/A".to_owned(), |at| style.clock.write(at));
-    let gpus =
-        |asked: Option<&str>| asked.map_or_else(|| "N/A".to_owned(), |asked| format!("gres/gpu:{asked}"));
+    let gpus = |asked: Option<&str>| {
+        asked.map_or_else(|| "N/A".to_owned(), |asked| format!("gres/gpu:{asked}"))
+    };
     let reason = || row.reason.text().to_owned();
     match name {
         "jobarrayid" => row.id(),
@@ -367,9 +385,9 @@ pub fn value(row: &Row, name: &str, style: &Style) -> String {
         "numnodes" => row.nodes().to_string(),
         "numcpus" => row.cpus().to_string(),
         "mincpus" | "cpus-per-task" => order.cpus_per_task.unwrap_or(1).to_string(),
-        "minmemory" => {
-            style.units.requested(order.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024))
-        }
+        "minmemory" => style
+            .units
+            .requested(order.mem_per_cpu_mib.unwrap_or(job.memory_mib).saturating_mul(1_024)),
         "nice" => order.rare().nice.to_string(),
         "schednodes" | "reservation" => none(),
         "sockets" | "cores" | "threads" => "*".to_owned(),
@@ -475,7 +493,10 @@ mod tests {
             printed("--noheader --format=%i|%T"),
             "12_[3,5-9%2]|PENDING\n12_2|FAILED\n12_10|RUNNING\n"
         );
-        assert_eq!(printed("-o %A^^^%t^^^%r^^^%B").lines().last(), Some("120000000010^^^R^^^None^^^n1"));
+        assert_eq!(
+            printed("-o %A^^^%t^^^%r^^^%B").lines().last(),
+            Some("120000000010^^^R^^^None^^^n1")
+        );
         assert_eq!(printed("-h -o %2t%6j").lines().next(), Some("PDfit   "));
         assert_eq!(printed("-o %A|%.5j").lines().next(), Some("JOBID| NAME"));
         assert_eq!(
@@ -485,7 +506,10 @@ mod tests {
         let usual = printed("-r");
         assert_eq!(
             usual.lines().next(),
-            Some("             JOBID PARTITION     NAME     USER ST       TIME  NODES NODELIST(REASON)")
+            Some(
+                "             JOBID PARTITION     NAME     USER ST       TIME  NODES \
+                 NODELIST(REASON)"
+            )
         );
         assert_eq!(
             usual.lines().last(),
@@ -509,7 +533,8 @@ mod tests {
     #[test]
     fn programs_read_json() {
         let found: serde_json::Value =
-            serde_json::from_str(&json::jobs::of_rows(&queue(&json!([array()])).rows(false))).unwrap();
+            serde_json::from_str(&json::jobs::of_rows(&queue(&json!([array()])).rows(false)))
+                .unwrap();
         let last = &found["jobs"][2];
         assert_eq!(last["job_state"], json!(["RUNNING"]));
         assert_eq!(last["job_resources"]["nodes"]["allocation"][0]["name"], "n1");

@@ -43,7 +43,9 @@ fn run(call: Call) -> Result<ExitCode, End> {
 }
 
 fn run_step(request: &StepRequest, job: &EnclosingJob) -> anyhow::Result<u8> {
-    let multi_prog =
-        request.is_multi_prog.then(|| lote_client::text::read(request.command[0].as_ref())).transpose()?;
+    let multi_prog = request
+        .is_multi_prog
+        .then(|| lote_client::text::read(request.command[0].as_ref()))
+        .transpose()?;
     lote_steps::run(request, multi_prog.as_deref(), job)
 }

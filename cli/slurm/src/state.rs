@@ -1,4 +1,5 @@
-//! Slurm's job states and reasons. Lote adds none of its own, because programs fail on unknown values.
+//! Slurm's job states and reasons. Lote adds none of its own, because programs fail on unknown
+//! values.
 
 use crate::record::{Job, Task};
 use lote_api::views::{FailureCause, JobStatus, WaitCause};
@@ -114,7 +115,9 @@ impl State {
             }
             match ALL.iter().find(|(_, long, short)| [*long, *short].contains(&name.as_str())) {
                 Some((state, ..)) => states.push(*state),
-                None if NEVER.iter().any(|(long, short)| [*long, *short].contains(&name.as_str())) => {}
+                None if NEVER
+                    .iter()
+                    .any(|(long, short)| [*long, *short].contains(&name.as_str())) => {}
                 None => return Err(name),
             }
         }
@@ -183,7 +186,10 @@ mod tests {
 
     #[test]
     fn states_are_read_by_both_names() {
-        assert_eq!(State::list("PD,running,CG"), Ok(vec![State::Pending, State::Running, State::Completing]));
+        assert_eq!(
+            State::list("PD,running,CG"),
+            Ok(vec![State::Pending, State::Running, State::Completing])
+        );
         assert_eq!(State::list("all").unwrap().len(), ALL.len());
         assert_eq!(State::list("PD,CF,RF,RH,RQ,SE"), Ok(vec![State::Pending, State::Configuring]));
         assert_eq!(State::list("gone"), Err("GONE".to_owned()));

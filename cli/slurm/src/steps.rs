@@ -1,5 +1,5 @@
-//! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the job runs, and from the cluster after the
-//! job has ended.
+//! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the
+//! job runs, and from the cluster after the job has ended.
 
 use crate::order::steps::{self, Exit, ReportedSteps, StepCause, StepRecord};
 use crate::record::Row;
@@ -29,7 +29,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Builds the `batch` step, which stands for the job's script. Its usage includes that of the steps on the script's machine.
+    /// Builds the `batch` step, which stands for the job's script. Its usage includes that of the
+    /// steps on the script's machine.
     fn of_script(row: &Row) -> Option<Step> {
         let task = &row.task;
         let record = StepRecord {
@@ -94,7 +95,8 @@ impl Step {
 
     pub fn tres(&self, row: &Row, units: Units) -> String {
         let record = &self.record;
-        let gpus = if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
+        let gpus =
+            if record.gpus > 0 { format!("gres/gpu={},", record.gpus) } else { String::new() };
         format!(
             "cpu={},{gpus}mem={},node={}",
             record.cpus,
@@ -112,7 +114,9 @@ impl Step {
 pub fn cpu_ms(row: &Row, steps: &[Step]) -> (u64, u64) {
     let elsewhere = steps.iter().filter_map(|step| step.record.end).map(|end| end.elsewhere_ms);
     let own = (row.task.cpu_ms.unwrap_or(0), row.task.kernel_ms.unwrap_or(0));
-    elsewhere.fold(own, |(all, kernel), more| (all.saturating_add(more.0), kernel.saturating_add(more.1)))
+    elsewhere.fold(own, |(all, kernel), more| {
+        (all.saturating_add(more.0), kernel.saturating_add(more.1))
+    })
 }
 
 /// The worst exit among the steps of `srun`.
@@ -132,7 +136,11 @@ fn all_of(row: &Row, records: Vec<StepRecord>) -> Vec<Step> {
 pub fn reported(row: &Row) -> Vec<Step> {
     all_of(
         row,
-        if let Some(ReportedSteps::All(records)) = &row.task.steps { records.clone() } else { Vec::new() },
+        if let Some(ReportedSteps::All(records)) = &row.task.steps {
+            records.clone()
+        } else {
+            Vec::new()
+        },
     )
 }
 
@@ -142,7 +150,8 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
     let failed = RefCell::new(BTreeSet::new());
     let one = async |row: &Row| {
         let is_only_in_log = row.task.steps == Some(ReportedSteps::OnlyInLog);
-        // The cluster reveals `work_dir` only for jobs from Slurm's commands that the caller may read.
+        // The cluster reveals `work_dir` only for jobs from Slurm's commands that the caller may
+        // read.
         let is_on_machine = !row.job.order.work_dir.is_empty()
             && row.task.started.is_some()
             && (row.task.cpu_ms.is_none() || is_only_in_log);
@@ -156,7 +165,8 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
         match tokio::time::timeout(READ_WITHIN, client.get_bytes(&path)).await {
             Ok(Ok(log)) => return all_of(row, steps::read_log(&log)),
             Ok(Err(error))
-                if !is_only_in_log && (code_of(&error) == "FileNotFound" || !row.state.is_open()) => {}
+                if !is_only_in_log
+                    && (code_of(&error) == "FileNotFound" || !row.state.is_open()) => {}
             Ok(Err(_)) => drop(failed.borrow_mut().insert(host.clone())),
             Err(_) => drop(silent.borrow_mut().insert(host.clone())),
         }
@@ -174,7 +184,11 @@ pub async fn of_rows(client: &Client, rows: &[Row]) -> Vec<Vec<Step>> {
 }
 
 /// Fetches the selected steps that run now.
-pub async fn running<'a>(client: &Client, selection: &Selection, rows: &'a [Row]) -> Vec<(&'a Row, Step)> {
+pub async fn running<'a>(
+    client: &Client,
+    selection: &Selection,
+    rows: &'a [Row],
+) -> Vec<(&'a Row, Step)> {
     let mut found = Vec::new();
     for (row, mut steps) in rows.iter().zip(of_rows(client, rows).await) {
         steps.retain(|step| step.state.is_open() && selection.has_step(row, Some(step.id)));

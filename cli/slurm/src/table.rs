@@ -18,11 +18,14 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates a table according to `--format`, `--noheader`, `--parsable` and `--delimiter`. `usual` is the default format.
+    /// Creates a table according to `--format`, `--noheader`, `--parsable` and `--delimiter`.
+    /// `usual` is the default format.
     pub fn new(call: &Call, known: Columns, usual: &str) -> anyhow::Result<Table> {
         let format = Some(call.all("format").join(",")).filter(|format| !format.is_empty());
         let mut columns = Vec::new();
-        for text in format.as_deref().unwrap_or(usual).split([',', ' ']).filter(|text| !text.is_empty()) {
+        for text in
+            format.as_deref().unwrap_or(usual).split([',', ' ']).filter(|text| !text.is_empty())
+        {
             if text.eq_ignore_ascii_case("all") {
                 columns.extend(known);
                 continue;
@@ -31,7 +34,9 @@ impl Table {
             let found = known.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
             // Accept a prefix of a column's name.
             let found = found.or_else(|| {
-                known.iter().find(|(known, _)| known.to_lowercase().starts_with(&name.to_lowercase()))
+                known
+                    .iter()
+                    .find(|(known, _)| known.to_lowercase().starts_with(&name.to_lowercase()))
             });
             let (name, usual) = found
                 .filter(|_| !name.is_empty())
@@ -39,8 +44,8 @@ impl Table {
             columns.push((*name, width.parse().ok().filter(|width| *width != 0).unwrap_or(*usual)));
         }
         let delimiter = call.get("delimiter").unwrap_or("|").to_owned();
-        let parsable =
-            (call.has("parsable") || call.has("parsable2")).then_some((delimiter, !call.has("parsable2")));
+        let parsable = (call.has("parsable") || call.has("parsable2"))
+            .then_some((delimiter, !call.has("parsable2")));
         let mut table = Table { columns, parsable, text: String::new() };
         if !call.has("noheader") {
             table.write(|name, _| name.to_owned());
@@ -77,7 +82,9 @@ impl Table {
 
 /// The answer to `--helpformat`.
 pub fn names(known: Columns) -> String {
-    let line = |four: &[(&str, i16)]| four.iter().map(|(name, _)| format!("{name:<20}")).collect::<String>();
+    let line = |four: &[(&str, i16)]| {
+        four.iter().map(|(name, _)| format!("{name:<20}")).collect::<String>()
+    };
     known.chunks(4).map(|four| format!("{}\n", line(four).trim_end())).collect()
 }
 
@@ -101,7 +108,9 @@ impl Units {
             return Ok(if call.has("noconvert") { Units::Raw } else { Units::Exact });
         };
         let found = LETTERS.iter().position(|known| letter.to_uppercase().starts_with(known));
-        found.map(Units::Fixed).with_context(|| format!("Invalid unit type {letter}; write K, M, G, T or P"))
+        found
+            .map(Units::Fixed)
+            .with_context(|| format!("Invalid unit type {letter}; write K, M, G, T or P"))
     }
 
     pub fn requested(self, kib: u64) -> String {

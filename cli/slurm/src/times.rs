@@ -69,9 +69,11 @@ mod tests {
 
     #[test]
     fn durations_are_those_of_each_command() {
-        for (seconds, of_squeue, of_sacct) in
-            [(5, "0:05", "00:00:05"), (3_723, "1:02:03", "01:02:03"), (90_061, "1-01:01:01", "1-01:01:01")]
-        {
+        for (seconds, of_squeue, of_sacct) in [
+            (5, "0:05", "00:00:05"),
+            (3_723, "1:02:03", "01:02:03"),
+            (90_061, "1-01:01:01", "1-01:01:01"),
+        ] {
             assert_eq!((short(seconds).as_str(), long(seconds).as_str()), (of_squeue, of_sacct));
         }
     }

@@ -1,4 +1,5 @@
-//! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it drains or resumes hosts.
+//! `scontrol update JobId=N NAME=VALUE…`: changes a job that waits or runs. With `NodeName=` it
+//! drains or resumes hosts.
 
 use crate::call::End;
 use crate::elements;
@@ -27,9 +28,10 @@ const LOOKS_MAX: u32 = 200;
 const PAUSE_MS: u64 = 60_000;
 
 /// The manual's text about the fields that can be changed.
-pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, \
-                           Comment, Account, QOS, JobName, Nice, Requeue; before the start also MinMemoryNode, MinMemoryCPU, MinCPUsNode, \
-                           NumCPUs, CPUsPerTask, Gres";
+pub const MEMBERS: &str = "TimeLimit, Priority, Partition, Dependency, StartTime, \
+                           ArrayTaskThrottle, Features, ReqNodeList, ExcNodeList, Comment, \
+                           Account, QOS, JobName, Nice, Requeue; before the start also \
+                           MinMemoryNode, MinMemoryCPU, MinCPUsNode, NumCPUs, CPUsPerTask, Gres";
 
 /// One requested change to a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,9 +61,9 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "timelimit" if value.starts_with(['+', '-']) => {
             return read_change(&format!("{name}{}", &value[..1]), &value[1..], now);
         }
-        "timelimit" => {
-            Change::TimeLimit(Some(slurm_seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0))
-        }
+        "timelimit" => Change::TimeLimit(
+            Some(slurm_seconds(value).ok_or_else(wrong)?).filter(|limit| *limit > 0),
+        ),
         "priority" => match value.parse::<i64>() {
             Ok(priority @ 1..=2_000) => Change::Priority(priority - PRIORITY_BASE),
             Ok(0) => return Err("`scontrol hold` keeps a job from starting".to_owned()),
@@ -78,7 +80,8 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
             Change::Start(StartChange::NotBefore((at > now).then_some(Timestamp(at))))
         }
         "arraytaskthrottle" => {
-            let most = value.parse::<i64>().ok().filter(|most| (0..=i32::MAX.into()).contains(most));
+            let most =
+                value.parse::<i64>().ok().filter(|most| (0..=i32::MAX.into()).contains(most));
             Change::Parallel(most.ok_or_else(wrong).map(|most| if most == 0 { -1 } else { most })?)
         }
         "features" => Change::Features(value.to_owned()),
@@ -102,7 +105,8 @@ fn read_change(name: &str, value: &str, now: u64) -> Result<Change, String> {
         "partitionname" => return Err("`lote pool` changes partitions".to_owned()),
         _ => {
             return Err(format!(
-                "{name} has no equal here: cancel the job, and submit it as it is to be; {MEMBERS} can change"
+                "{name} has no equal here: cancel the job, and submit it as it is to be; \
+                 {MEMBERS} can change"
             ));
         }
     })
@@ -155,11 +159,17 @@ async fn update_nodes(words: &[&str]) -> Result<(), End> {
             "node" | "nodename" => list = value,
             "state" => state = value.to_uppercase(),
             "reason" => reason = Some(value),
-            _ => return Err(failed(format!("{name} of a node cannot change here; State and Reason can"))),
+            _ => {
+                return Err(failed(format!(
+                    "{name} of a node cannot change here; State and Reason can"
+                )));
+            }
         }
     }
     let reason = match state.as_str() {
-        "DRAIN" => Some(reason.ok_or_else(|| failed("You must specify a reason when draining a node"))?),
+        "DRAIN" => {
+            Some(reason.ok_or_else(|| failed("You must specify a reason when draining a node"))?)
+        }
         "RESUME" | "UNDRAIN" | "IDLE" => None,
         _ => return Err(failed(format!("State={state} is not supported; write DRAIN or RESUME"))),
     };
@@ -173,15 +183,15 @@ async fn update_nodes(words: &[&str]) -> Result<(), End> {
 }
 
 pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
-    if words
-        .iter()
-        .any(|word| ["node=", "nodename="].iter().any(|start| word.to_lowercase().starts_with(start)))
-    {
+    if words.iter().any(|word| {
+        ["node=", "nodename="].iter().any(|start| word.to_lowercase().starts_with(start))
+    }) {
         return update_nodes(words).await;
     }
     let (text, mut changes) = read(words, clock::wall().0).map_err(failed)?;
     let unknown = || End::Failed(format!("Invalid job id specified for job {text}"));
-    let (job, index) = elements::resolve_one(client, job_and_index(&text).ok_or_else(unknown)?).await?;
+    let (job, index) =
+        elements::resolve_one(client, job_and_index(&text).ok_or_else(unknown)?).await?;
     let mut rows = ask(client, JobQuery::numbers([job])).await?.rows(true);
     rows.retain(|row| index.as_ref().is_none_or(|index| covers(row, index)));
     let first = rows.first().ok_or_else(unknown)?;
@@ -189,9 +199,13 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
         return Err(End::Failed(format!("Job has already finished for job {text}")));
     }
     if index.is_some()
-        && changes.iter().any(|change| !matches!(change, Change::TimeLimit(_) | Change::MoreTime(_)))
+        && changes
+            .iter()
+            .any(|change| !matches!(change, Change::TimeLimit(_) | Change::MoreTime(_)))
     {
-        return Err(failed(format!("of a task TimeLimit alone can change: scontrol update JobId={job}")));
+        return Err(failed(format!(
+            "of a task TimeLimit alone can change: scontrol update JobId={job}"
+        )));
     }
 
     for change in &mut changes {
@@ -214,9 +228,9 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
                 .and_then(|limit| limit.checked_add_signed(more))
                 .filter(|limit| *limit > 0)
             {
-                None => {
-                    Err(failed("the job has no time limit, or none would be left; write the whole TimeLimit"))
-                }
+                None => Err(failed(
+                    "the job has no time limit, or none would be left; write the whole TimeLimit",
+                )),
                 limit => limit_time(limit).await,
             },
 
@@ -233,8 +247,12 @@ pub async fn update(client: &Client, words: &[&str]) -> Result<(), End> {
 /// Refuses a new size that `sbatch` would refuse.
 async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) -> Result<(), End> {
     let resources = Resources { cores: job.cores, memory_mib: job.memory_mib, gpus: job.gpus };
-    let mut demand =
-        Demand { resources, ranks: job.ranks, is_preemptible: job.is_preemptible, ..Demand::default() };
+    let mut demand = Demand {
+        resources,
+        ranks: job.ranks,
+        is_preemptible: job.is_preemptible,
+        ..Demand::default()
+    };
     let mut order = job.order.clone();
     let mut pool = &job.pool;
     let mut is_resized = false;
@@ -250,7 +268,9 @@ async fn check_size(client: &Client, Row { job, .. }: &Row, changes: &[Change]) 
     }
 
     let partitions = machines::ask(client).await?;
-    if let Some(why) = machines::lack(&partitions, Some(pool), job.hosts.as_ref(), &demand, order.nodes) {
+    if let Some(why) =
+        machines::lack(&partitions, Some(pool), job.hosts.as_ref(), &demand, order.nodes)
+    {
         return Err(failed(format!("Requested node configuration is not available: {why}")));
     }
     if machines::borrows(&partitions, Some(pool), &demand) {
@@ -282,7 +302,12 @@ async fn limit_time(
     Ok(())
 }
 
-async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostChoice) -> Result<(), End> {
+async fn of_job(
+    client: &Client,
+    rows: &[Row],
+    change: Change,
+    hosts: &mut HostChoice,
+) -> Result<(), End> {
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
     let choose = |constraint: Option<&str>, names: Option<&str>, except: Option<&str>| {
@@ -298,7 +323,10 @@ async fn of_job(client: &Client, rows: &[Row], change: Change, hosts: &mut HostC
             if let StartChange::After { jobs, .. } = &mut change {
                 elements::resolve_dependencies(client, jobs).await?;
             }
-            return jobs::start::change(client, &job.id, &change).await.map(drop).map_err(End::from);
+            return jobs::start::change(client, &job.id, &change)
+                .await
+                .map(drop)
+                .map_err(End::from);
         }
         Change::Features(text) => {
             hosts.labels = choose(Some(&text), None, None)?.labels;
@@ -339,11 +367,16 @@ async fn move_to(client: &Client, rows: &[Row], pool: &str) -> Result<(), End> {
     }
     let job = &rows[0].job;
     let path = format!("/jobs/{}", part(&job.id));
-    // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires if this command is interrupted.
+    // Pause the job with a begin time, which leaves its hold and dependencies unchanged and expires
+    // if this command is interrupted.
     let pauses = !job.start.blocks_job();
     if pauses {
-        jobs::start::change(client, &job.id, &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))))
-            .await?;
+        jobs::start::change(
+            client,
+            &job.id,
+            &StartChange::NotBefore(Some(clock::wall().plus_ms(PAUSE_MS))),
+        )
+        .await?;
     }
     let moved = async {
         for _ in 0..LOOKS_MAX {
@@ -371,8 +404,14 @@ mod tests {
     #[test]
     fn changes_are_read_as_people_write_them() {
         let now = 1_798_000_000_000;
-        let words =
-            ["jobid", "12", "TimeLimit=1:00:00", "priority=1001", "ArrayTaskThrottle=0", "StartTime=now+60"];
+        let words = [
+            "jobid",
+            "12",
+            "TimeLimit=1:00:00",
+            "priority=1001",
+            "ArrayTaskThrottle=0",
+            "StartTime=now+60",
+        ];
         let expected = vec![
             Change::TimeLimit(Some(3_600)),
             Change::Priority(1),

@@ -20,7 +20,8 @@ fn numbered(users: &str, name: &str) -> Option<u32> {
     lines.find_map(|mut line| (line.next()? == name).then(|| line.nth(1)?.parse().ok())?)
 }
 
-/// The current user's id and name. For a user that only a directory service knows, the name is the login name.
+/// The current user's id and name. For a user that only a directory service knows, the name is the
+/// login name.
 pub fn own() -> (u32, String) {
     let uid = rustix::process::getuid().as_raw();
     let login = || std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
@@ -54,7 +55,8 @@ mod tests {
 
     #[test]
     fn users_are_found_both_ways() {
-        let users = "root:x:0:0:root:/root:/bin/sh\nanna:x:1001:1001::/home/anna:/bin/bash\nbroken\n";
+        let users =
+            "root:x:0:0:root:/root:/bin/sh\nanna:x:1001:1001::/home/anna:/bin/bash\nbroken\n";
         assert_eq!((named(users, 1001), named(users, 7)), (Some("anna"), None));
         assert_eq!((numbered(users, "anna"), numbered(users, "ben")), (Some(1001), None));
     }

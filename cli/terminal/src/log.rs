@@ -17,11 +17,13 @@ pub struct Log {
     log_json: bool,
 }
 
-/// Libraries that are silenced by default. openraft logs an error for every attempt to reach a lost member, more than once a second; Lote
-/// logs that itself, and reports openraft's fatal errors on exit. actix logs an error for any input that is not HTTP.
+/// Libraries that are silenced by default. openraft logs an error for every attempt to reach a lost
+/// member, more than once a second; Lote logs that itself, and reports openraft's fatal errors on
+/// exit. actix logs an error for any input that is not HTTP.
 const QUIET: [&str; 2] = ["openraft", "actix_http"];
 
-/// The crates whose filters also cover other crates, so that users need not know how the code is divided.
+/// The crates whose filters also cover other crates, so that users need not know how the code is
+/// divided.
 const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_worker", &["lote_keeper"]),
     ("lote_coordinator", &["lote_console", "lote_core"]),
@@ -29,7 +31,8 @@ const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_slurm", &["lote_steps"]),
 ];
 
-/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a re-export, means `lote_keeper`.
+/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a
+/// re-export, means `lote_keeper`.
 fn implied_directives(directive: &str) -> Vec<String> {
     let mut implied = Vec::new();
     for (outer, inner_crates) in COVERED_CRATES {
@@ -56,16 +59,20 @@ fn log_filter(asked: &str) -> EnvFilter {
     let mut directives: Vec<String> = asked.split(',').flat_map(implied_directives).collect();
     directives.push(asked.to_owned());
 
-    let is_named = |name: &str| asked.split(',').any(|directive| directive.trim_start().starts_with(name));
-    directives.extend(QUIET.iter().filter(|name| !is_named(name)).map(|name| format!("{name}=off")));
+    let is_named =
+        |name: &str| asked.split(',').any(|directive| directive.trim_start().starts_with(name));
+    directives
+        .extend(QUIET.iter().filter(|name| !is_named(name)).map(|name| format!("{name}=off")));
     EnvFilter::new(directives.join(","))
 }
 
 impl Log {
-    /// Starts logging. `usual` is the default filter. `file` always logs at `info`, whatever the filter.
+    /// Starts logging. `usual` is the default filter. `file` always logs at `info`, whatever the
+    /// filter.
     pub fn start(&self, usual: &str, file: Option<File>) {
         let asked = self.log.as_deref().unwrap_or(usual);
-        // On a full disk the line is dropped silently, because printing the error would fail too and panic.
+        // On a full disk the line is dropped silently, because printing the error would fail too
+        // and panic.
         let shown = fmt::layer()
             .with_writer(std::io::stderr)
             .with_ansi(std::io::stderr().is_terminal())
@@ -75,7 +82,8 @@ impl Log {
             let kept = fmt::layer().with_writer(file).with_ansi(false).log_internal_errors(false);
             kept.compact().with_filter(log_filter("info"))
         });
-        let all = tracing_subscriber::registry().with(shown.with_filter(log_filter(asked))).with(kept);
+        let all =
+            tracing_subscriber::registry().with(shown.with_filter(log_filter(asked))).with(kept);
         // Ignore a second initialisation, which happens only in tests.
         let _ = all.try_init();
     }
@@ -120,7 +128,13 @@ mod tests {
             ("warn", &["actix_http=off", "openraft=off", "warn"][..]),
             (
                 "debug,lote_worker=info",
-                &["actix_http=off", "openraft=off", "lote_keeper=info", "lote_worker=info", "debug"],
+                &[
+                    "actix_http=off",
+                    "openraft=off",
+                    "lote_keeper=info",
+                    "lote_worker=info",
+                    "debug",
+                ],
             ),
             ("info,openraft::core=debug", &["actix_http=off", "openraft::core=debug", "info"]),
             ("warn,openraft=error", &["actix_http=off", "openraft=error", "warn"]),
@@ -133,7 +147,11 @@ mod tests {
                 directives.map(str::to_owned).collect::<std::collections::BTreeSet<_>>()
             };
             // The order of equally specific directives is unspecified.
-            assert_eq!(sorted(&mut filter.split(',')), sorted(&mut expected.iter().copied()), "{asked}");
+            assert_eq!(
+                sorted(&mut filter.split(',')),
+                sorted(&mut expected.iter().copied()),
+                "{asked}"
+            );
         }
     }
 }

@@ -34,12 +34,16 @@ pub fn one_line(text: &str) -> String {
     plain(text).replace(['\n', '\t'], " ")
 }
 
-/// Neutralises the control characters in untrusted text, so that a terminal does not interpret them.
+/// Neutralises the control characters in untrusted text, so that a terminal does not interpret
+/// them.
 pub fn plain(text: &str) -> String {
     let plain = |character: char| match character {
         '\n' | '\t' => character.to_string(),
         // The two ranges are Unicode's bidirectional controls.
-        other if other.is_control() || matches!(other, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') => {
+        other
+            if other.is_control()
+                || matches!(other, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') =>
+        {
             other.escape_default().to_string()
         }
         other => other.to_string(),
@@ -101,7 +105,8 @@ pub fn rows_in_sight() -> Option<usize> {
     terminal().map(|(lines, _)| lines.saturating_sub(4).max(10))
 }
 
-/// Formats a table whose columns fit their content. In a terminal, some columns are truncated to fit its width.
+/// Formats a table whose columns fit their content. In a terminal, some columns are truncated to
+/// fit its width.
 pub fn table<'a, C: Copy + Into<Column<'a>>>(headings: &[C], rows: &[Vec<String>]) -> String {
     let columns: Vec<Column<'a>> = headings.iter().map(|heading| (*heading).into()).collect();
     fitted(&columns, rows, width())
@@ -128,7 +133,11 @@ fn fitted(columns: &[Column<'_>], rows: &[Vec<String>], most: Option<usize>) -> 
     }
     let line = |cells: Vec<&str>| {
         let padded = cells.iter().zip(columns).zip(&widths).map(|((cell, column), width)| {
-            let side = if matches!(column, Column::Number(_)) { Alignment::Right } else { Alignment::Left };
+            let side = if matches!(column, Column::Number(_)) {
+                Alignment::Right
+            } else {
+                Alignment::Left
+            };
             pad_str(cell, *width, side, Some("…"))
         });
         padded.collect::<Vec<Cow<'_, str>>>().join(GAP).trim_end().to_owned()
@@ -172,14 +181,21 @@ mod tests {
 
     #[test]
     fn columns_line_up() {
-        let rows = [vec!["p1".to_owned(), "active".to_owned()], vec!["long-name".to_owned(), "x".to_owned()]];
-        assert_eq!(table(&["POOL", "STATE"], &rows), "POOL       STATE\np1         active\nlong-name  x");
+        let rows = [
+            vec!["p1".to_owned(), "active".to_owned()],
+            vec!["long-name".to_owned(), "x".to_owned()],
+        ];
+        assert_eq!(
+            table(&["POOL", "STATE"], &rows),
+            "POOL       STATE\np1         active\nlong-name  x"
+        );
     }
     #[test]
     fn in_a_narrow_terminal_words_are_cut_first_and_numbers_never() {
         let columns = [Column::Name("JOB"), Column::Words("STATE"), Column::Number("DONE")];
         let rows = [["nightly-report-2026", "waiting for frames", "7"].map(str::to_owned).to_vec()];
-        let shown = |most| fitted(&columns, &rows, most).lines().last().unwrap_or_default().to_owned();
+        let shown =
+            |most| fitted(&columns, &rows, most).lines().last().unwrap_or_default().to_owned();
         assert_eq!(shown(None), "nightly-report-2026  waiting for frames     7");
         assert_eq!(shown(Some(45)), "nightly-report-2026  waiting for frames     7");
         assert_eq!(shown(Some(40)), "nightly-report-2026  waiting for …     7");

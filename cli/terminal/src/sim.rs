@@ -1,4 +1,5 @@
-//! The arguments of `lote sim`. `lote` needs them for help, completion and quick answers; `lote-sim` runs the simulations.
+//! The arguments of `lote sim`. `lote` needs them for help, completion and quick answers;
+//! `lote-sim` runs the simulations.
 
 use crate::duration::Seconds;
 use crate::output::Output;
@@ -36,7 +37,8 @@ pub enum Sim {
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Run Lote's scheduler on a job log and show waits and utilisation; with --seed, repeat the run of a scenario.
+    /// Run Lote's scheduler on a job log and show waits and utilisation; with --seed, repeat the
+    /// run of a scenario.
     ///
     /// The log is in the Standard Workload Format, or comes from
     /// `sacct -aXP -S 2026-01-01 -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES`.
@@ -75,7 +77,8 @@ pub enum Sim {
 pub struct What {
     /// Name of a built-in scenario (`lote sim list`), or a TOML file
     pub scenario: String,
-    /// Change a value of the scenario, e.g. `--set job.tasks=50000 --set 'job.run_time_ms={ fixed = 800 }'`
+    /// Change a value of the scenario, e.g.
+    /// `--set job.tasks=50000 --set 'job.run_time_ms={ fixed = 800 }'`
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = change)]
     pub changes: Vec<(String, String)>,
     /// Plant this bug, to see that it is found
@@ -86,8 +89,8 @@ pub struct What {
 /// The options for replaying a job log.
 #[derive(Debug, clap::Args)]
 pub struct LogReplay {
-    /// The machines, by commas, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g. 8,32,2x64:512G:8 [default: one with the cores that the log
-    /// names]
+    /// The machines, by commas, each as [COUNTx]CORES[:MEMORY[:GPUS]], e.g. 8,32,2x64:512G:8
+    /// [default: one with the cores that the log names]
     #[arg(long, value_name = "LIST")]
     pub machines: Option<String>,
     /// Write a report with charts to this file
@@ -126,10 +129,12 @@ pub struct WhatIf {
     /// Let preemptible jobs exceed the limits for each person
     #[arg(long)]
     pub lend: bool,
-    /// End jobs whose GPUs are idle this long while another job waits; a job is idle after the time in its column `GpuBusy`
+    /// End jobs whose GPUs are idle this long while another job waits; a job is idle after the time
+    /// in its column `GpuBusy`
     #[arg(long, value_name = "TIME")]
     pub reclaim_idle: Option<Seconds>,
-    /// Make the matching jobs preemptible, e.g. QOS=scavenger or JobName=sweep,User=ann; may be repeated
+    /// Make the matching jobs preemptible, e.g. QOS=scavenger or JobName=sweep,User=ann; may be
+    /// repeated
     #[arg(long, value_name = "COLUMN=VALUE")]
     pub preemptible: Vec<String>,
     /// Treat the matching jobs as shells, e.g. JobName=bash; may be repeated

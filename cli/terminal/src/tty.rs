@@ -14,7 +14,8 @@ pub struct LocalTerminal {
 
 impl LocalTerminal {
     pub fn look() -> anyhow::Result<LocalTerminal> {
-        let size = tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
+        let size =
+            tcgetwinsize(io::stdin()).context("this needs a terminal; `lote run` does without")?;
         // Use a default for a size of 0, which some terminals without a window report.
         let side = |side: u16, usual: u16| if side == 0 { usual } else { side };
         Ok(LocalTerminal {

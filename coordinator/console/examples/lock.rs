@@ -1,6 +1,7 @@
-//! Measures how long requests hold the lock on the state: `cargo xtask bench lock`. Runs a coordinator with its real interfaces, first
-//! nearly empty (the baseline), then with a million tasks. Each request runs three times. The output shows the request's longest lock hold
-//! and its source location, taken from the run where that hold was shortest, to filter out interference.
+//! Measures how long requests hold the lock on the state: `cargo xtask bench lock`. Runs a
+//! coordinator with its real interfaces, first nearly empty (the baseline), then with a million
+//! tasks. Each request runs three times. The output shows the request's longest lock hold and its
+//! source location, taken from the run where that hold was shortest, to filter out interference.
 //!
 //! Arguments: tasks of the large job (1 000 000), other jobs (20 000), nodes (10 000).
 
@@ -10,7 +11,8 @@ use lote_coordinator::engine::{Engine, Unavailable};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_coordinator::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
 use lote_coordinator::state::testing::{
-    ACCOUNT, admit_worker, capacity, host_joined, job_id, job_spec, pool_id, pool_spec, task_add, task_id,
+    ACCOUNT, admit_worker, capacity, host_joined, job_id, job_spec, pool_id, pool_spec, task_add,
+    task_id,
 };
 use lote_coordinator::state::{Action, Outcome};
 use lote_shared::model::{AttemptFacts, DependsOn, TaskTies};
@@ -34,7 +36,8 @@ const ROUNDS: usize = 3;
 const GOAL_MS: f64 = 10.0;
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// One hold of the state's lock: its duration in ms and its source location. The engine does not log short holds.
+/// One hold of the state's lock: its duration in ms and its source location. The engine does not
+/// log short holds.
 #[derive(Debug, Clone, Default)]
 struct LockHold(f64, String);
 
@@ -97,8 +100,13 @@ async fn propose(engine: &Engine, action: Action) -> Result<Outcome, Failure> {
 }
 
 /// Proposes `action(n)` for each `n` below `count`, several at a time.
-async fn for_each(engine: &Engine, count: u32, action: impl Fn(u32) -> Action) -> Result<(), Failure> {
-    let mut all = iter(0..count).map(|number| propose(engine, action(number))).buffer_unordered(IN_FLIGHT);
+async fn for_each(
+    engine: &Engine,
+    count: u32,
+    action: impl Fn(u32) -> Action,
+) -> Result<(), Failure> {
+    let mut all =
+        iter(0..count).map(|number| propose(engine, action(number))).buffer_unordered(IN_FLIGHT);
     while let Some(done) = all.next().await {
         done?;
     }
@@ -121,27 +129,40 @@ fn word(number: u32) -> String {
 }
 
 fn terminate(job: String) -> Action {
-    Action::JobTerminate { job: job_id(&job), condition: Condition::default(), reason: None, force: false }
+    Action::JobTerminate {
+        job: job_id(&job),
+        condition: Condition::default(),
+        reason: None,
+        force: false,
+    }
 }
 
-/// Creates nodes, a job with waiting tasks, a job with two kinds of failures, a job with a chain of steps, and many small jobs.
+/// Creates nodes, a job with waiting tasks, a job with two kinds of failures, a job with a chain of
+/// steps, and many small jobs.
 async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
     let ClusterSize { tasks, jobs, nodes } = size;
     propose(engine, Action::PoolAdd { spec: Box::new(pool_spec("p", nodes, 4)) }).await?;
     propose(engine, admit_worker("peer")).await?;
     let presented = host_joined("peer", "host", 1, capacity(nodes));
     propose(engine, presented).await?;
-    let pool = engine.read(|cluster| cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key));
+    let pool =
+        engine.read(|cluster| cluster.pool_by_id(ACCOUNT, &pool_id("p")).map(|pool| pool.key));
     let pool = pool.ok_or("no pool")?;
     // Wait until the coordinator has allocated the pool's nodes.
     let granted = || engine.read(|cluster| cluster.nodes_of(pool, None).count());
     while granted() < nodes as usize {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let granted: Vec<_> = engine.read(|cluster| cluster.nodes_of(pool, None).map(|node| node.key).collect());
+    let granted: Vec<_> =
+        engine.read(|cluster| cluster.nodes_of(pool, None).map(|node| node.key).collect());
     let has_joined = |number: u32| {
         let node = granted[number as usize];
-        Action::NodeReport { node, phase: NodePhase::Starting, start_task: None, errors: Vec::new() }
+        Action::NodeReport {
+            node,
+            phase: NodePhase::Starting,
+            start_task: None,
+            errors: Vec::new(),
+        }
     };
     for_each(engine, u32::try_from(granted.len())?, has_joined).await?;
 
@@ -157,7 +178,8 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
     settled(engine).await;
     propose(engine, terminate("failed".to_owned())).await?;
     settled(engine).await;
-    let failed = engine.read(|cluster| cluster.job_by_id(ACCOUNT, &job_id("failed")).map(|job| job.key));
+    let failed =
+        engine.read(|cluster| cluster.job_by_id(ACCOUNT, &job_id("failed")).map(|job| job.key));
     let failed = failed.ok_or("no job")?;
     let attempts: Vec<_> = engine.read(|cluster| {
         let attempts = cluster.tasks_of(failed, None).map(|task| task.attempt_ref());
@@ -169,7 +191,9 @@ async fn fill(engine: &Engine, size: ClusterSize) -> Result<(), Failure> {
         let from = page as usize * 500;
         let some = attempts.iter().enumerate().skip(from).take(500);
         Action::Facts {
-            attempts: some.map(|(at, attempt)| (*attempt, AttemptFacts::of_failure(said(at)))).collect(),
+            attempts: some
+                .map(|(at, attempt)| (*attempt, AttemptFacts::of_failure(said(at))))
+                .collect(),
         }
     })
     .await?;
@@ -262,20 +286,30 @@ struct Client {
 
 impl Client {
     async fn sign_in(address: SocketAddr) -> Result<Client, Failure> {
-        let (http, base) = (reqwest::Client::builder().no_proxy().build()?, format!("http://{address}"));
+        let (http, base) =
+            (reqwest::Client::builder().no_proxy().build()?, format!("http://{address}"));
         let token = format!("Bearer {}", Claim::of_key_holder("lote").sign(KEY));
-        let made =
-            http.post(format!("{base}/lote/console")).header(AUTHORIZATION, &token).body("{}").send().await?;
-        let made: serde_json::Value = serde_json::from_slice(&made.error_for_status()?.bytes().await?)?;
-        let opened = http.get(made["link"].as_str().unwrap_or_default()).send().await?.error_for_status()?;
+        let made = http
+            .post(format!("{base}/lote/console"))
+            .header(AUTHORIZATION, &token)
+            .body("{}")
+            .send()
+            .await?;
+        let made: serde_json::Value =
+            serde_json::from_slice(&made.error_for_status()?.bytes().await?)?;
+        let opened =
+            http.get(made["link"].as_str().unwrap_or_default()).send().await?.error_for_status()?;
         let cookie = opened.headers().get(SET_COOKIE).ok_or("no cookie")?.to_str()?;
         let cookie = cookie.split(';').next().unwrap_or_default().to_owned();
         Ok(Client { http, base, token, cookie })
     }
 
     async fn get(&self, path: &str) -> Result<(), Failure> {
-        let version =
-            if path.starts_with("/lote") || path == "/metrics" { "" } else { "api-version=2024-02-01.19.0" };
+        let version = if path.starts_with("/lote") || path == "/metrics" {
+            ""
+        } else {
+            "api-version=2024-02-01.19.0"
+        };
         let joint = if version.is_empty() {
             ""
         } else if path.contains('?') {
@@ -301,7 +335,8 @@ impl Client {
 
     /// Retries the few tasks of the second failure group, in a job of their own.
     async fn retry(&self) -> Result<(), Failure> {
-        let request = self.http.post(format!("{}/lote/ui/do", self.base)).header(COOKIE, &self.cookie);
+        let request =
+            self.http.post(format!("{}/lote/ui/do", self.base)).header(COOKIE, &self.cookie);
         let request = request.header(ORIGIN, &self.base).header("accept", "application/json");
         let request = request.header("content-type", "application/x-www-form-urlencoded");
         request.body("what=retry&job=failed&group=2").send().await?.error_for_status()?;
@@ -310,7 +345,10 @@ impl Client {
 }
 
 /// Measures the longest lock hold of each request on a cluster of this size.
-async fn measure(longest: &LongestHold, size: ClusterSize) -> Result<Vec<(&'static str, LockHold)>, Failure> {
+async fn measure(
+    longest: &LongestHold,
+    size: ClusterSize,
+) -> Result<Vec<(&'static str, LockHold)>, Failure> {
     let home = tempfile::tempdir()?;
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let config = CoordinatorConfig {
@@ -325,7 +363,8 @@ async fn measure(longest: &LongestHold, size: ClusterSize) -> Result<Vec<(&'stat
         front: Default::default(),
         joinable: None,
         joined: None,
-        // Use a lease of one day, because the fake host never renews its lease and must not count as lost.
+        // Use a lease of one day, because the fake host never renews its lease and must not count
+        // as lost.
         lease_ms: 24 * 60 * 60 * 1_000,
         storage: Default::default(),
         faults: Default::default(),
@@ -370,14 +409,16 @@ async fn measure(longest: &LongestHold, size: ClusterSize) -> Result<Vec<(&'stat
 
 async fn compare(sizes: [ClusterSize; 2]) -> Result<(), Failure> {
     let longest = LongestHold::default();
-    let filter =
-        tracing_subscriber::filter::filter_fn(|data| data.target().starts_with("lote_coordinator::engine"));
+    let filter = tracing_subscriber::filter::filter_fn(|data| {
+        data.target().starts_with("lote_coordinator::engine")
+    });
     tracing::subscriber::set_global_default(
         tracing_subscriber::registry().with(longest.clone().with_filter(filter)),
     )?;
     let small = measure(&longest, sizes[0]).await?;
     let large = measure(&longest, sizes[1]).await?;
-    let shown = |look: &LockHold| if look.0 > 0.0 { format!("{:.1}", look.0) } else { "< 1".to_owned() };
+    let shown =
+        |look: &LockHold| if look.0 > 0.0 { format!("{:.1}", look.0) } else { "< 1".to_owned() };
     let headings = sizes.map(|size| format!("{} tasks", size.tasks));
     println!("{:<40}{:>14}{:>14}", "longest look, in ms", headings[0], headings[1]);
     for ((what, small), (_, large)) in small.iter().zip(&large) {
@@ -398,7 +439,8 @@ fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize, usual| arguments.get(at).map_or(Ok(usual), |text| text.parse::<u32>());
     let ClusterSize { tasks, jobs, nodes } = ClusterSize::LARGE;
-    let size = ClusterSize { tasks: number(0, tasks)?, jobs: number(1, jobs)?, nodes: number(2, nodes)? };
+    let size =
+        ClusterSize { tasks: number(0, tasks)?, jobs: number(1, jobs)?, nodes: number(2, nodes)? };
     println!("$ lock {}", arguments.join(" "));
     run([ClusterSize::SMALL, size])
 }

@@ -1,4 +1,5 @@
-//! Handles the console's buttons. Each performs an API operation with the rights of the signed-in visitor.
+//! Handles the console's buttons. Each performs an API operation with the rights of the signed-in
+//! visitor.
 
 use super::address::link;
 use super::layout::{self, Page};
@@ -47,7 +48,8 @@ impl Form {
     }
 }
 
-/// CSRF protection: checks that the request has the console's origin, which a form on another site cannot fake.
+/// CSRF protection: checks that the request has the console's origin, which a form on another site
+/// cannot fake.
 pub fn is_from_here(request: &HttpRequest) -> bool {
     let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
     origin.is_some_and(|origin| origin.eq_ignore_ascii_case(&batch::base(request)))
@@ -60,7 +62,8 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
     } else {
         Err(Code::InsufficientAccountPermissions.into())
     };
-    // If the page's script sent the form, answer with JSON, so that the script can show the message without leaving the page.
+    // If the page's script sent the form, answer with JSON, so that the script can show the message
+    // without leaving the page.
     let headers = ask.request.headers();
     let is_script = headers.get(header::ACCEPT).is_some_and(|accept| accept == "application/json");
     match outcome {
@@ -73,16 +76,22 @@ pub async fn act(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> Ht
         }
         Ok(said) => {
             let back = headers.get(header::REFERER).and_then(|from| from.to_str().ok());
-            let back = said.to.or_else(|| back.map(str::to_owned)).unwrap_or_else(|| ROOT.to_owned());
+            let back =
+                said.to.or_else(|| back.map(str::to_owned)).unwrap_or_else(|| ROOT.to_owned());
             guarded(HttpResponse::SeeOther()).insert_header((header::LOCATION, back)).finish()
         }
         Err(error) => {
-            let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            let status =
+                StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             if is_script {
                 return guarded(HttpResponse::build(status)).json(json!({ "said": error.text() }));
             }
             let text = html! { h1 { "That was not done" } p.warning { (error.text()) } };
-            layout::answer(&ask, HttpResponse::build(status), &Page::new("Not done", vec![("error", text)]))
+            layout::answer(
+                &ask,
+                HttpResponse::build(status),
+                &Page::new("Not done", vec![("error", text)]),
+            )
         }
     }
 }
@@ -142,9 +151,9 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             let account = ask.visitor.caller.account;
             let names = JobId::new(job).ok().zip(TaskId::new(task).ok());
             let is_over = |cluster: &Cluster| {
-                let found = names
-                    .as_ref()
-                    .and_then(|(job, task)| cluster.task_by_id(cluster.job_by_id(account, job)?.key, task));
+                let found = names.as_ref().and_then(|(job, task)| {
+                    cluster.task_by_id(cluster.job_by_id(account, job)?.key, task)
+                });
                 found.is_none_or(|task| task.ended.is_some())
             };
             if !members::until(&ask.console.api.engine, ENDS_WITHIN, is_over).await {
@@ -161,8 +170,12 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("Its tasks start again.")
         }
         "end" => {
-            ask.perform(Operation::JobTerminate, &[job], &json!({ "terminateReason": "UserTerminate" }))
-                .await?;
+            ask.perform(
+                Operation::JobTerminate,
+                &[job],
+                &json!({ "terminateReason": "UserTerminate" }),
+            )
+            .await?;
             Said::here("The job is being cancelled.")
         }
         "delete" => {
@@ -170,8 +183,12 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::away("It is being deleted.", link(&[]))
         }
         "priority" => {
-            ask.perform(Operation::JobPatch, &[job], &json!({ "priority": form.number("priority")? }))
-                .await?;
+            ask.perform(
+                Operation::JobPatch,
+                &[job],
+                &json!({ "priority": form.number("priority")? }),
+            )
+            .await?;
             Said::here("The priority is set.")
         }
         "needs" => job_needs::carry_out(ask, form).await,
@@ -202,7 +219,8 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("The node restarts once its tasks have ended.")
         }
         "node-reimage" => {
-            // Propose the change directly, as `lote node reimage` does: the Batch operation works only if an operator has enabled it.
+            // Propose the change directly, as `lote node reimage` does: the Batch operation works
+            // only if an operator has enabled it.
             ask.needs_key()?;
             let change = NodeChange::Reimage(DeallocationOption::Requeue);
             let pool = PoolId::new(pool).map_err(|_| Code::PoolNotFound)?;
@@ -231,7 +249,8 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             Said::here("The pool keeps its present size.")
         }
         "pool-start" => {
-            let mut task = ask.perform(Operation::PoolGet, &[pool], &nothing).await?["startTask"].take();
+            let mut task =
+                ask.perform(Operation::PoolGet, &[pool], &nothing).await?["startTask"].take();
             if !task.is_object() {
                 task = json!({ "waitForSuccess": true });
             }
@@ -241,9 +260,11 @@ async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         }
         "pool-reboot-failed" => {
             let nodes = ask.console.api.engine.read(|cluster| {
-                let pool = cluster.pool_by_id(ask.visitor.caller.account, &PoolId::new(pool).ok()?)?;
-                let nodes =
-                    cluster.nodes_of(pool.key, None).filter(|node| node.state == NodeState::StartTaskFailed);
+                let pool =
+                    cluster.pool_by_id(ask.visitor.caller.account, &PoolId::new(pool).ok()?)?;
+                let nodes = cluster
+                    .nodes_of(pool.key, None)
+                    .filter(|node| node.state == NodeState::StartTaskFailed);
                 Some(nodes.map(|node| node.id.to_string()).collect::<Vec<_>>())
             });
             for node in nodes.ok_or(Code::PoolNotFound)? {
@@ -273,7 +294,8 @@ async fn resize(ask: &PageRequest, pool: &str, body: &Value) -> Result<(), Error
     let began = monotonic();
     loop {
         match ask.perform(Operation::PoolResize, &[pool], body).await {
-            Err(error) if error.code == Code::PoolBeingResized && monotonic() < began + STOPS_WITHIN => {}
+            Err(error)
+                if error.code == Code::PoolBeingResized && monotonic() < began + STOPS_WITHIN => {}
             resized => return resized.map(drop),
         }
         // Ignore an error: the resize may have just ended.
@@ -287,7 +309,8 @@ async fn again(ask: &PageRequest, job: &str, which: Which) -> Result<Said, Error
         run_again(ask, job, which).await?;
     let mut sentences = vec![format!("{} will run again.", tasks(number))];
     sentences.extend(
-        (!waiting_again.is_empty()).then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
+        (!waiting_again.is_empty())
+            .then(|| format!("These jobs wait again: {}.", waiting_again.join(", "))),
     );
     sentences.extend(still_skipped.iter().map(|(job, why)| format!("{job} stays skipped. {why}")));
     sentences.extend(warnings.iter().map(|warning| format!("Note: {warning}")));

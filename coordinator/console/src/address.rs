@@ -1,4 +1,5 @@
-//! A page's URL: the path selects the page, and the query selects the view. Links to other views change one parameter.
+//! A page's URL: the path selects the page, and the query selects the view. Links to other views
+//! change one parameter.
 
 use super::ROOT;
 use actix_web::HttpRequest;
@@ -22,7 +23,10 @@ impl Address {
 
     fn parse(path: &str, query: &str) -> Address {
         let below = path.strip_prefix(ROOT).unwrap_or_default();
-        let parts = below.split('/').filter(|part| !part.is_empty()).map(|part| percent_decode(part, false));
+        let parts = below
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .map(|part| percent_decode(part, false));
         Address { parts: parts.collect(), query: query_pairs(query) }
     }
 
@@ -41,7 +45,8 @@ impl Address {
         let kept = self.query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let kept = kept.filter(|(name, _)| !is_changed(name));
         let all = kept.chain(changes.iter().copied()).filter(|(_, value)| !value.is_empty());
-        let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
+        let query: Vec<String> =
+            all.map(|(name, value)| format!("{name}={}", encoded(value))).collect();
         let parts: Vec<&str> = self.parts.iter().map(String::as_str).collect();
         let joint = if query.is_empty() { "" } else { "?" };
         format!("{}{joint}{}", link(&parts), query.join("&"))

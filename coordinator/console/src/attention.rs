@@ -1,4 +1,5 @@
-//! Shows up to three alerts above the job list. Each names a problem that needs a user's action, and links to a page that helps.
+//! Shows up to three alerts above the job list. Each names a problem that needs a user's action,
+//! and links to a page that helps.
 
 use super::PageRequest;
 use super::address::link;
@@ -36,9 +37,11 @@ struct AttentionLine {
 
 /// Returns the cluster problems that do not resolve by themselves.
 fn of_cluster(ask: &PageRequest) -> Vec<AttentionLine> {
-    let viewer = Viewer { account: Some(ask.visitor.caller.account), is_operator: ask.is_operator() };
-    let problems =
-        health::known(&ask.console.watch, viewer).into_iter().filter(|one| one.kind.needs_a_person());
+    let viewer =
+        Viewer { account: Some(ask.visitor.caller.account), is_operator: ask.is_operator() };
+    let problems = health::known(&ask.console.watch, viewer)
+        .into_iter()
+        .filter(|one| one.kind.needs_a_person());
     let line = |problem: health::Problem| {
         let (name, page) = match problem.kind {
             Kind::UnusableNodes => ("See nodes", "nodes"),
@@ -52,7 +55,8 @@ fn of_cluster(ask: &PageRequest) -> Vec<AttentionLine> {
     problems.map(line).collect()
 }
 
-/// Maps each reason why jobs cannot start to the number of such jobs, the first job's id, and the button to show.
+/// Maps each reason why jobs cannot start to the number of such jobs, the first job's id, and the
+/// button to show.
 type BlockedJobsByReason = BTreeMap<String, (usize, String, (&'static str, String))>;
 
 #[derive(Default)]
@@ -74,12 +78,17 @@ impl JobProblems {
         if let Some((number, group, tasks)) = groups.max_by_key(|(.., tasks)| *tasks)
             && !is_retried()
         {
-            let line =
-                if group.line.is_empty() { result(group) } else { veil.text(&group.line).into_owned() };
+            let line = if group.line.is_empty() {
+                result(group)
+            } else {
+                veil.text(&group.line).into_owned()
+            };
             let text = format!("{} tasks failed for one reason: {line}", count(tasks));
             let page = format!("{}?group={number}", link(&["jobs", id]));
-            self.failed
-                .push((tasks, AttentionLine { about: id.to_owned(), text, button: ("See why", page) }));
+            self.failed.push((
+                tasks,
+                AttentionLine { about: id.to_owned(), text, button: ("See why", page) },
+            ));
         }
         if job.counts.active == 0 || job.counts.running > 0 || self.reasons == REASONS_LOOKED_UP {
             return;
@@ -95,7 +104,9 @@ impl JobProblems {
             first.filter(|first| first.reason.needs_a_change() || gets_no_node(&first.reason))
         {
             let button = match first.reason {
-                WaitReason::NoReadyNode { .. } => ("See pool", link(&["pools", job.spec.pool.as_str()])),
+                WaitReason::NoReadyNode { .. } => {
+                    ("See pool", link(&["pools", job.spec.pool.as_str()]))
+                }
                 _ => ("See job", link(&["jobs", id])),
             };
             let why = reason(cluster, caller, Some(job), &first.reason);
@@ -106,14 +117,19 @@ impl JobProblems {
     fn lines(mut self) -> [Vec<AttentionLine>; 2] {
         self.failed.sort_by_key(|(tasks, _)| Reverse(*tasks));
         let blocked = self.blocked.into_iter().map(|(why, (jobs, first, button))| {
-            let more = if jobs > 1 { format!("and {} more ", count(jobs as u64 - 1)) } else { String::new() };
+            let more = if jobs > 1 {
+                format!("and {} more ", count(jobs as u64 - 1))
+            } else {
+                String::new()
+            };
             AttentionLine { about: first, text: format!("{more}cannot start: {why}"), button }
         });
         [self.failed.into_iter().map(|(_, line)| line).collect(), blocked.collect()]
     }
 }
 
-/// Returns the alerts about failed jobs and about blocked jobs. Considers only jobs that the visitor may change.
+/// Returns the alerts about failed jobs and about blocked jobs. Considers only jobs that the
+/// visitor may change.
 async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
     let engine = &ask.console.api.engine;
     let caller = &ask.visitor.caller;
@@ -143,7 +159,8 @@ async fn of_jobs(ask: &PageRequest, now: Timestamp) -> [Vec<AttentionLine>; 2] {
 }
 
 pub async fn shown(ask: &PageRequest, now: Timestamp) -> Markup {
-    // A visitor signed in with a personal token cannot fix cluster problems, so hide those problems.
+    // A visitor signed in with a personal token cannot fix cluster problems, so hide those
+    // problems.
     let of_cluster = if ask.visitor.caller.person.is_none() { of_cluster(ask) } else { Vec::new() };
     let [failed, blocked] = of_jobs(ask, now).await;
     let lines = in_turn([of_cluster, failed, blocked]);
@@ -160,7 +177,8 @@ pub async fn shown(ask: &PageRequest, now: Timestamp) -> Markup {
 
 /// Interleaves the lists: the first item of each list, then the second items, and so on.
 fn in_turn<T, const KINDS: usize>(kinds: [Vec<T>; KINDS]) -> Vec<T> {
-    let mut all: Vec<(usize, T)> = kinds.into_iter().flat_map(|kind| kind.into_iter().enumerate()).collect();
+    let mut all: Vec<(usize, T)> =
+        kinds.into_iter().flat_map(|kind| kind.into_iter().enumerate()).collect();
     all.sort_by_key(|(place, _)| *place);
     all.into_iter().map(|(_, one)| one).collect()
 }

@@ -1,5 +1,5 @@
-//! Parses a form's task selection: ticked checkboxes and typed entries. `7` and `100-150` select tasks by number, and `first..last` by
-//! position in the grid.
+//! Parses a form's task selection: ticked checkboxes and typed entries. `7` and `100-150` select
+//! tasks by number, and `first..last` by position in the grid.
 
 use super::actions::Form;
 use super::{PageRequest, runs};
@@ -36,7 +36,11 @@ impl Part {
         if let Some((first, last)) = text.split_once('-').and_then(numbers) {
             return Ok(Part::Numbers(first.min(last)..=first.max(last)));
         }
-        Err(Error::property("tasks", text, "the job has no such task. Several are written as 100-150, 200"))
+        Err(Error::property(
+            "tasks",
+            text,
+            "the job has no such task. Several are written as 100-150, 200",
+        ))
     }
 
     fn has(&self, task: &TaskRecord) -> bool {
@@ -76,7 +80,11 @@ pub async fn tasks(ask: &PageRequest, form: &Form, job: &str) -> Result<Vec<Task
     });
     looking.await;
     if chosen.is_empty() {
-        Err(Error::property("tasks", form.get("tasks"), "no task is chosen. Tick some, or write 100-150"))
+        Err(Error::property(
+            "tasks",
+            form.get("tasks"),
+            "no task is chosen. Tick some, or write 100-150",
+        ))
     } else {
         Ok(chosen)
     }

@@ -17,7 +17,8 @@ use maud::html;
 const PAGE: usize = 1_000;
 const AT_ONCE: usize = 64;
 
-/// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the next batch's marker.
+/// Lists one batch of the files with `prefix`, starting at `marker` inclusive. Also returns the
+/// next batch's marker.
 fn some(
     ask: &PageRequest,
     container: &str,
@@ -26,7 +27,8 @@ fn some(
 ) -> (Vec<(String, u64)>, Option<String>) {
     ask.console.api.engine.read(|cluster| {
         let account = ask.visitor.caller.account;
-        let Ok(page) = cluster.blobs().list_blobs(account, container, prefix, None, marker, PAGE) else {
+        let Ok(page) = cluster.blobs().list_blobs(account, container, prefix, None, marker, PAGE)
+        else {
             return (Vec::new(), None);
         };
         let blob = |item: Item| match item {
@@ -37,7 +39,8 @@ fn some(
     })
 }
 
-/// A folder's name ends in a slash, and the empty name means the whole container. All other names are files.
+/// A folder's name ends in a slash, and the empty name means the whole container. All other names
+/// are files.
 fn is_folder(name: &str) -> bool {
     name.is_empty() || name.ends_with('/')
 }
@@ -92,8 +95,10 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let propose = |action| ask.console.api.engine.propose(account, Action::Blob(Box::new(action)));
     let storage = link(&["storage"]);
     if name.is_empty() {
-        let delete =
-            BlobAction::ContainerDelete { name: container.to_owned(), condition: Default::default() };
+        let delete = BlobAction::ContainerDelete {
+            name: container.to_owned(),
+            condition: Default::default(),
+        };
         propose(delete).await??;
         return Said::away("The container is deleted.", storage);
     }
@@ -101,8 +106,10 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let mut marker = String::new();
     loop {
         let (found, next) = some(ask, container, name, &marker);
-        let meant =
-            found.into_iter().map(|(found, _)| found).filter(|found| is_folder(name) || found == name);
+        let meant = found
+            .into_iter()
+            .map(|(found, _)| found)
+            .filter(|found| is_folder(name) || found == name);
         let deleting = stream::iter(meant).map(|blob| {
             let condition = Default::default();
             propose(BlobAction::Delete { container: container.to_owned(), blob, condition })
@@ -118,8 +125,10 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         }
     }
     // Redirect to the parent folder.
-    let parent =
-        name.trim_end_matches('/').rsplit_once('/').map_or(String::new(), |(parent, _)| format!("{parent}/"));
+    let parent = name
+        .trim_end_matches('/')
+        .rsplit_once('/')
+        .map_or(String::new(), |(parent, _)| format!("{parent}/"));
     let query = [("container", container), ("below", &*parent)];
     Said::away(&format!("{} deleted.", counted(deleted)), Address::at(&["storage"]).with(&query))
 }

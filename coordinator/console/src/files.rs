@@ -1,4 +1,5 @@
-//! Serves files of tasks and nodes, as log text or as a download. The browser never interprets a task's output as a page.
+//! Serves files of tasks and nodes, as log text or as a download. The browser never interprets a
+//! task's output as a page.
 
 use super::address::{self, encoded};
 use super::results::{ResultLocation, look};
@@ -67,7 +68,8 @@ pub struct Listed {
     pub on_disk: Option<(Timestamp, u32)>,
 }
 
-/// Lists a task's files with a prefix, stopping soon after `most`. Also returns whether more files exist.
+/// Lists a task's files with a prefix, stopping soon after `most`. Also returns whether more files
+/// exist.
 pub async fn list(
     ask: &PageRequest,
     (job, task): (&str, &str),
@@ -75,13 +77,17 @@ pub async fn list(
     most: usize,
 ) -> Result<(Vec<Listed>, bool), Error> {
     let page = most.clamp(1, PAGE);
-    let filter =
-        if prefix.is_empty() { String::new() } else { format!("&$filter=startswith(name,'{prefix}')") };
+    let filter = if prefix.is_empty() {
+        String::new()
+    } else {
+        format!("&$filter=startswith(name,'{prefix}')")
+    };
     let mut query = Query::parse(&format!("recursive=true&maxresults={page}{filter}"));
     let mut files = Vec::new();
     loop {
         let with = (query, &HeaderMap::new());
-        let answer = ask.perform_with(Operation::TaskFileList, &[job, task], &Value::Null, with).await?;
+        let answer =
+            ask.perform_with(Operation::TaskFileList, &[job, task], &Value::Null, with).await?;
         let Body::Json(found) = answer.body else { return Err(Code::InternalError.into()) };
         let found: Value = serde_json::from_slice(&found).unwrap_or_default();
         files.extend(found["value"].as_array().into_iter().flatten().filter_map(listed));
@@ -136,7 +142,8 @@ async fn answer(
 ) -> HttpResponse {
     read(ask, operations, names, part).await.unwrap_or_else(|error| {
         if !part.whole.is_empty() {
-            let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            let status =
+                StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             return guarded(HttpResponse::build(status))
                 .content_type("text/plain; charset=utf-8")
                 .body(error.text());
@@ -160,7 +167,9 @@ async fn read(
     let nothing = Value::Null;
     let plain = HeaderMap::new();
     let found = ask.perform_with(look, names, &nothing, (Query::default(), &plain)).await?;
-    let Body::File { length, .. } = found.body else { return Ok(HttpResponse::NotFound().finish()) };
+    let Body::File { length, .. } = found.body else {
+        return Ok(HttpResponse::NotFound().finish());
+    };
     let from = match part.from {
         _ if !part.whole.is_empty() => 0,
         // An offset past the end means that the log has restarted, so fall back to its tail.
@@ -187,7 +196,8 @@ async fn read(
     }
 }
 
-/// Serves a blob. Downloads redirect to the Blob interface, which can resume them, with a short-lived signature.
+/// Serves a blob. Downloads redirect to the Blob interface, which can resume them, with a
+/// short-lived signature.
 pub async fn blob(
     ask: PageRequest,
     path: web::Path<(String, String)>,
@@ -198,7 +208,13 @@ pub async fn blob(
     let (container, blob) = path.into_inner();
     let gets_link = ask.visitor.may_act && ask.has_container(Right::Read, &container);
     let Some(record) = record.filter(|_| gets_link && part.show.is_empty()) else {
-        return look::serve(&ask, &ResultLocation::Container(container), &blob, part.show.is_empty()).await;
+        return look::serve(
+            &ask,
+            &ResultLocation::Container(container),
+            &blob,
+            part.show.is_empty(),
+        )
+        .await;
     };
     let sas = ContainerSas {
         account: &record.name,

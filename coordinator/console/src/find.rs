@@ -68,11 +68,15 @@ async fn jobs(ask: &PageRequest, wanted: &str) -> (SearchHits, SearchHits) {
 async fn nodes(ask: &PageRequest, wanted: &str) -> SearchHits {
     let engine = &ask.console.api.engine;
     let pools: Vec<(PoolKey, String)> = engine.read(|cluster| {
-        cluster.pools(ask.visitor.caller.account, None).map(|pool| (pool.key, pool.id.to_string())).collect()
+        cluster
+            .pools(ask.visitor.caller.account, None)
+            .map(|pool| (pool.key, pool.id.to_string()))
+            .collect()
     });
     let has = |name: &str| name.to_lowercase().contains(wanted);
     let named = pools.iter().filter(|(_, id)| has(id));
-    let mut found: SearchHits = named.map(|(_, id)| (format!("pool {id}"), link(&["pools", id]))).collect();
+    let mut found: SearchHits =
+        named.map(|(_, id)| (format!("pool {id}"), link(&["pools", id]))).collect();
     let looking = each(ask, pools.iter().map(|(pool, _)| *pool).collect(), |cluster, node| {
         let host = cluster.host(node.host).map(|host| host.name.as_str()).unwrap_or_default();
         if found.len() <= FOUND && (has(&node.id) || has(&wording::node(&node.id)) || has(host)) {
@@ -96,8 +100,12 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         // Look up a query of the form `job task` or `job/task` as a task.
         let named = ask.console.api.engine.read(|cluster| {
             let (job, task) = wanted.split_once(['/', ' '])?;
-            let job = cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job.trim()).ok()?)?;
-            Some((job.id.clone(), cluster.task_by_id(job.key, &TaskId::new(task.trim()).ok()?)?.id.clone()))
+            let job =
+                cluster.job_by_id(ask.visitor.caller.account, &JobId::new(job.trim()).ok()?)?;
+            Some((
+                job.id.clone(),
+                cluster.task_by_id(job.key, &TaskId::new(task.trim()).ok()?)?.id.clone(),
+            ))
         });
         found.extend(named.map(|ids| task_found(ask, ids)));
         let (jobs, tasks) = jobs(ask, &wanted).await;

@@ -1,4 +1,5 @@
-//! Forms that create jobs, pools and schedules. Each form has a URL, works without JavaScript, and shows the equivalent CLI command.
+//! Forms that create jobs, pools and schedules. Each form has a URL, works without JavaScript, and
+//! shows the equivalent CLI command.
 //!
 //! ```text
 //! GET  ─► the form, empty or prefilled from an existing object
@@ -83,8 +84,12 @@ impl Typed {
     }
 
     fn why(&self, name: &str) -> Option<String> {
-        let all: Vec<&str> =
-            self.wrong.iter().filter(|(known, _)| *known == name).map(|(_, why)| why.as_str()).collect();
+        let all: Vec<&str> = self
+            .wrong
+            .iter()
+            .filter(|(known, _)| *known == name)
+            .map(|(_, why)| why.as_str())
+            .collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 }
@@ -241,12 +246,16 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
     let only_looks = !typed.get("look").is_empty();
     let made = match is_from_here(&ask.request) && ask.may_add() {
         _ if only_looks => Ok(None),
-        true => audit::on_behalf(ask.visitor.caller.agent.clone(), kind.make(&ask, &mut typed)).await,
+        true => {
+            audit::on_behalf(ask.visitor.caller.agent.clone(), kind.make(&ask, &mut typed)).await
+        }
         false => Err(Code::InsufficientAccountPermissions.into()),
     };
     match made {
         Ok(Some(to)) => {
-            return guarded(HttpResponse::SeeOther()).insert_header((header::LOCATION, to)).finish();
+            return guarded(HttpResponse::SeeOther())
+                .insert_header((header::LOCATION, to))
+                .finish();
         }
         Ok(None) => {}
         Err(error) => typed.refuse(field_of(&error), error.text()),
@@ -261,10 +270,19 @@ pub async fn take(ask: PageRequest, form: web::Form<Vec<(String, String)>>) -> H
 
 /// Returns the form field beside which an API error is shown.
 fn field_of(error: &Error) -> &'static str {
-    let property =
-        error.values.iter().find(|(name, _)| name == "PropertyName").map(|(_, value)| value.as_str());
+    let property = error
+        .values
+        .iter()
+        .find(|(name, _)| name == "PropertyName")
+        .map(|(_, value)| value.as_str());
     match (error.code, property) {
-        (Code::JobExists | Code::PoolExists | Code::JobScheduleExists | Code::JobWithSameIdExists, _)
+        (
+            Code::JobExists
+            | Code::PoolExists
+            | Code::JobScheduleExists
+            | Code::JobWithSameIdExists,
+            _,
+        )
         | (_, Some("id")) => "id",
         _ => "",
     }

@@ -87,11 +87,14 @@ fn page(title: &str, question: &str, body: &Markup) -> HttpResponse {
 
 /// Returns the URL fragment of a heading, by GitHub's rules.
 fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|letter| letter.is_alphanumeric() || [' ', '-', '_'].contains(letter));
+    let kept = heading
+        .chars()
+        .filter(|letter| letter.is_alphanumeric() || [' ', '-', '_'].contains(letter));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
-/// Renders Markdown as HTML. Links need no rewriting, because the URLs mirror the paths in the repository.
+/// Renders Markdown as HTML. Links need no rewriting, because the URLs mirror the paths in the
+/// repository.
 fn drawn(text: &str) -> Markup {
     let mut events: Vec<Event> = Parser::new_ext(text, Options::ENABLE_TABLES).collect();
     let mut used: BTreeMap<String, usize> = BTreeMap::new();
@@ -99,7 +102,9 @@ fn drawn(text: &str) -> Markup {
         if !matches!(events[at], Event::Start(Tag::Heading { .. })) {
             continue;
         }
-        let inside = events[at..].iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
+        let inside = events[at..]
+            .iter()
+            .take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
         let words: String = inside
             .filter_map(|event| match event {
                 Event::Text(text) | Event::Code(text) => Some(text.as_ref()),
@@ -126,10 +131,14 @@ mod tests {
 
     #[test]
     fn headings_have_the_names_that_links_use() {
-        let html = drawn("# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n")
-            .into_string();
+        let html =
+            drawn("# A `b` c\n\n## Same\n\n## Same\n\n| a |\n| --- |\n| <script>x</script> |\n")
+                .into_string();
         assert!(html.contains(r#"<h1 id="a-b-c">"#), "{html}");
-        assert!(html.contains(r#"<h2 id="same">"#) && html.contains(r#"<h2 id="same-1">"#), "{html}");
+        assert!(
+            html.contains(r#"<h2 id="same">"#) && html.contains(r#"<h2 id="same-1">"#),
+            "{html}"
+        );
         assert!(html.contains("<table>"), "{html}");
     }
 

@@ -1,6 +1,8 @@
-//! Names tasks by their input: the file, line or parameters for which a task runs, which is the display name in its spec.
+//! Names tasks by their input: the file, line or parameters for which a task runs, which is the
+//! display name in its spec.
 //!
-//! Inputs are shown only to visitors who may read the job. These functions lock the state, so do not call them inside `Engine::read`.
+//! Inputs are shown only to visitors who may read the job. These functions lock the state, so do
+//! not call them inside `Engine::read`.
 
 use super::specs::SpecRedaction;
 use super::sweep::Input;
@@ -13,11 +15,13 @@ use std::sync::Arc;
 
 const KEPT_MAX: usize = 30_000;
 
-/// Caches each task's input, which never changes. Without the cache, open pages would read task specs from disk twice a second.
+/// Caches each task's input, which never changes. Without the cache, open pages would read task
+/// specs from disk twice a second.
 #[derive(Default)]
 pub struct InputCache(Mutex<BTreeMap<TaskKey, Option<Arc<Input>>>>);
 
-/// Returns a task's input, with its URLs redacted; `None` if it has none, or the visitor may not read its job.
+/// Returns a task's input, with its URLs redacted; `None` if it has none, or the visitor may not
+/// read its job.
 pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
     let engine = &ask.console.api.engine;
     let caller = &ask.visitor.caller;
@@ -35,8 +39,8 @@ pub fn of_task(ask: &PageRequest, task: TaskKey) -> Option<Arc<Input>> {
     let spec = engine.task_spec(caller.account, task).ok()??;
     let name = spec.display_name.as_deref().filter(|name| !name.trim().is_empty());
     // All visitors share the cache, so it holds only the text that a read-only visitor may see.
-    let input =
-        name.map(|name| Arc::new(Input::new(&SpecRedaction::READ_ONLY.text(name), &spec.command_line)));
+    let input = name
+        .map(|name| Arc::new(Input::new(&SpecRedaction::READ_ONLY.text(name), &spec.command_line)));
     let mut cache = cache.lock();
     if cache.len() >= KEPT_MAX {
         cache.clear();

@@ -1,4 +1,5 @@
-//! The page of one job: task counts, failure reasons, and a filtered task table with the selected task's log beside it.
+//! The page of one job: task counts, failure reasons, and a filtered task table with the selected
+//! task's log beside it.
 
 use super::address::{Address, encoded, link};
 use super::forms::copy_of;
@@ -47,7 +48,8 @@ pub async fn page(ask: &PageRequest, address: &Address, id: &str) -> Option<Page
     // An address that picks a task is a link into the table.
     let single = only_task.filter(|task| task.stays_alone && address.get("task").is_empty());
 
-    // Each section takes the read lock separately, so that other requests do not wait for the whole page.
+    // Each section takes the read lock separately, so that other requests do not wait for the whole
+    // page.
     let section = |make: fn(&View) -> Markup| {
         engine.read(|cluster| {
             let job = &cluster.with_retries(cluster.job_by_id(ask.visitor.caller.account, &id)?);
@@ -113,20 +115,27 @@ impl View<'_> {
         let failed = job.counts.failed;
         let sense = sense(self.cluster, job);
         let names = [("job", id)];
-        let of_run =
-            [("job", self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()))];
+        let of_run = [(
+            "job",
+            self.cluster.job(job.key).map_or(id, |job| self.cluster.current_run(job).id.as_str()),
+        )];
         // The pause and cancel buttons act on the job's unfinished run.
         let deed = |what, asks| FormAction {
             what,
             names: if ["pause", "resume", "end"].contains(&what) { &of_run } else { &names },
             asks,
         };
-        let first_run = self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
+        let first_run =
+            self.cluster.job(job.key).and_then(|job| self.cluster.job(job.spec.retry_of?));
         let name = overview::name(self.cluster, &ask.visitor.caller, job);
         let is_deleted = job.state == JobState::Deleting;
         let tab = |view: &str, text: &str| {
             let is_here = self.address.get("view") == view;
-            let url = format!("{}{}{view}", link(&["jobs", id]), if view.is_empty() { "" } else { "?view=" });
+            let url = format!(
+                "{}{}{view}",
+                link(&["jobs", id]),
+                if view.is_empty() { "" } else { "?view=" }
+            );
             html! { a href=(url) aria-current=[is_here.then_some("page")] { (text) } }
         };
         html! {
@@ -171,9 +180,12 @@ impl View<'_> {
         let wanted = job_tasks::wanted(self.address, &job.counts);
         let sense = sense(self.cluster, job);
         let are_listed = self.address.get("view").is_empty();
-        // An ended job has no more running or waiting tasks, so hide those filters when they are empty.
+        // An ended job has no more running or waiting tasks, so hide those filters when they are
+        // empty.
         let may_be = |kind: &Kind| {
-            !is_over(job) || matches!(kind, Kind::Done | Kind::Failed) || kind.count(&job.counts) > 0
+            !is_over(job)
+                || matches!(kind, Kind::Done | Kind::Failed)
+                || kind.count(&job.counts) > 0
         };
         html! {
             @if !are_listed { (self.strip()) }
@@ -205,7 +217,8 @@ impl View<'_> {
     fn changes(&self) -> Markup {
         let run = self.cluster.current_run(self.job);
         // Only an operator can raise a priority above 0.
-        let highest = if self.ask.visitor.caller.person.is_some() { run.spec.priority.max(0) } else { 1_000 };
+        let highest =
+            if self.ask.visitor.caller.person.is_some() { run.spec.priority.max(0) } else { 1_000 };
         html! {
             @if self.ask.visitor.may_act && !is_over(run) {
                 div.changes {
@@ -223,14 +236,21 @@ impl View<'_> {
     }
 
     fn filter(&self, state: &str) -> String {
-        self.address.with(&[("state", state), ("group", ""), ("after", ""), ("task", ""), ("view", "")])
+        self.address.with(&[
+            ("state", state),
+            ("group", ""),
+            ("after", ""),
+            ("task", ""),
+            ("view", ""),
+        ])
     }
 
     fn strip(&self) -> Markup {
         map::strip(&self.ask.console, self.job, sense(self.cluster, self.job))
     }
 
-    /// Renders the task grid, which the page's script draws; without JavaScript a one-line bar of the tasks is shown instead.
+    /// Renders the task grid, which the page's script draws; without JavaScript a one-line bar of
+    /// the tasks is shown instead.
     fn map(&self) -> Markup {
         let counts = &self.job.counts;
         let total = runs::task_count(self.cluster, self.job.key);

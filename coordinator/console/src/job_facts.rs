@@ -33,8 +33,9 @@ const MADE_WITH: [&str; 14] = [
 
 pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
     let events = ask.part::<TaskEvents>();
-    let events =
-        events.map(|events| events.latest(ask.visitor.caller.account, job, EVENTS)).unwrap_or_default();
+    let events = events
+        .map(|events| events.latest(ask.visitor.caller.account, job, EVENTS))
+        .unwrap_or_default();
     let happened = |event: &TaskEvent| match event.happened {
         TaskEventKind::Start | TaskEventKind::SpecialStart => ("running", "started"),
         TaskEventKind::Complete | TaskEventKind::SpecialComplete => ("done", "ended"),
@@ -69,9 +70,13 @@ pub fn events(ask: &PageRequest, job: &JobId) -> Markup {
 }
 
 pub async fn settings(ask: &PageRequest, job: &JobId) -> Markup {
-    let spec = ask.perform(Operation::JobGet, &[job.as_str()], &Value::Null).await.unwrap_or_default();
-    let key =
-        ask.console.api.engine.read(|cluster| Some(cluster.job_by_id(ask.visitor.caller.account, job)?.key));
+    let spec =
+        ask.perform(Operation::JobGet, &[job.as_str()], &Value::Null).await.unwrap_or_default();
+    let key = ask
+        .console
+        .api
+        .engine
+        .read(|cluster| Some(cluster.job_by_id(ask.visitor.caller.account, job)?.key));
     let veil = key.map_or_else(|| SpecRedaction::of(ask), |key| SpecRedaction::of_job(ask, key));
     let again = if ask.visitor.may_act { copy_of(ask, job).ok() } else { None };
     html! {

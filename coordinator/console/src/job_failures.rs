@@ -1,4 +1,5 @@
-//! The table of a job's failures: failed tasks grouped by cause, with the hosts on which they failed.
+//! The table of a job's failures: failed tasks grouped by cause, with the hosts on which they
+//! failed.
 
 use super::address::Address;
 use super::job_tasks::{TaskFilter, wanted};
@@ -35,14 +36,18 @@ pub fn result(like: &FailureGroup) -> String {
 fn groups(ask: &PageRequest, job: JobKey) -> Vec<Group> {
     let engine = &ask.console.api.engine;
     let mut groups: Vec<(u32, FailureGroup, u64)> = engine.read(|cluster| {
-        cluster.failure_groups(job).map(|(number, group, tasks)| (number, group.clone(), tasks)).collect()
+        cluster
+            .failure_groups(job)
+            .map(|(number, group, tasks)| (number, group.clone(), tasks))
+            .collect()
     });
     groups.sort_by_key(|(_, _, tasks)| Reverse(*tasks));
     let described = |(number, like, tasks): (u32, FailureGroup, u64)| {
         let (first, range, places) = engine.read(|cluster| {
             let some = cluster.failed_alike(job, number, TaskKey::default()).take(DESCRIBED_BY);
             let some: Vec<&TaskRecord> = some.collect();
-            let first: Vec<_> = some.iter().take(NAMED).map(|task| (task.key, task.id.clone())).collect();
+            let first: Vec<_> =
+                some.iter().take(NAMED).map(|task| (task.key, task.id.clone())).collect();
             (first, range(&some, tasks), places(cluster, &some))
         });
         let has_inputs = first.iter().any(|(task, _)| inputs::of_task(ask, *task).is_some());
@@ -107,7 +112,8 @@ fn named(some: Vec<String>, more: u64) -> String {
     if more > 0 { format!("{}, {} more", some.join(", "), count(more)) } else { some.join(", ") }
 }
 
-/// Returns a failure group's task ids as a range, if the sample `some` is the whole group and the ids are consecutive numbers.
+/// Returns a failure group's task ids as a range, if the sample `some` is the whole group and the
+/// ids are consecutive numbers.
 fn range(some: &[&TaskRecord], all: u64) -> Option<String> {
     let numbers: BTreeSet<i64> =
         some.iter().map(|task| task.id.as_str().parse().ok()).collect::<Option<_>>()?;

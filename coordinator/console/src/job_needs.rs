@@ -52,13 +52,16 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
 
     let change = NeedsChange { needs, ..NeedsChange::default() };
     let mut lines = vec!["The job is changed.".to_owned()];
-    lines.extend(needs::change(&ask.console.api, &ask.visitor.caller, job, &change).await?.warnings);
+    lines
+        .extend(needs::change(&ask.console.api, &ask.visitor.caller, job, &change).await?.warnings);
     Said::here(&lines.join("\n"))
 }
 
 fn field<T: FromStr<Err: Display>>(form: &Form, name: &str) -> Result<Option<T>, Error> {
     match form.get(name).trim() {
         "" => Ok(None),
-        text => text.parse::<T>().map(Some).map_err(|why| Error::property(name, text, why.to_string())),
+        text => {
+            text.parse::<T>().map(Some).map_err(|why| Error::property(name, text, why.to_string()))
+        }
     }
 }

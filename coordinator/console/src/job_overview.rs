@@ -8,9 +8,11 @@ use lote_coordinator::api::native::{measured, overview};
 use lote_shared::model::{JobKey, TaskKey, TaskState};
 use maud::{Markup, html};
 
-/// Reads a job's overview, with the secrets in its URLs hidden. It is empty if the job has just been deleted.
+/// Reads a job's overview, with the secrets in its URLs hidden. It is empty if the job has just
+/// been deleted.
 pub fn read(ask: &PageRequest, job: JobKey) -> JobOverview {
-    let mut facts = overview::of_job(&ask.console.api.engine, &ask.visitor.caller, job).unwrap_or_default();
+    let mut facts =
+        overview::of_job(&ask.console.api.engine, &ask.visitor.caller, job).unwrap_or_default();
     let veil = SpecRedaction::of_job(ask, job);
     for text in [&mut facts.command, &mut facts.last_error].into_iter().flatten() {
         *text = veil.text(text).into_owned();
@@ -40,7 +42,8 @@ pub struct OnlyTask {
     id: String,
     state: TaskState,
     has_started: bool,
-    /// Whether the job was submitted whole. Azure's interface adds tasks one by one, so its jobs keep their table.
+    /// Whether the job was submitted whole. Azure's interface adds tasks one by one, so its jobs
+    /// keep their table.
     pub stays_alone: bool,
 }
 
@@ -69,7 +72,8 @@ impl OnlyTask {
             _ => task::in_use(ask, (&self.run, &self.id)).await,
         };
 
-        let output_to = engine.task_spec(account, self.key).ok().flatten().and_then(|spec| spec.output_to());
+        let output_to =
+            engine.task_spec(account, self.key).ok().flatten().and_then(|spec| spec.output_to());
         let log = html! {
             (task::elsewhere(output_to))
             @if self.has_started { (files::log(&self.run, &self.id, "Log", self.state == TaskState::Running)) }

@@ -17,7 +17,8 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 const ROWS: usize = 100;
-/// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of every task.
+/// Maximum number of tasks in a job whose table can be sorted, because sorting reads the spec of
+/// every task.
 const SORTED_MAX: usize = 10_000;
 /// Time limit for a filtered search; the page then shows the tasks found so far.
 const WITHIN: Duration = Duration::from_millis(300);
@@ -51,8 +52,15 @@ fn pair<A: std::str::FromStr, B: std::str::FromStr>(text: &str) -> Option<(A, B)
     Some((first.parse().ok()?, second.parse().ok()?))
 }
 
-/// Lists matching tasks after the list position `after`, using the most selective index for the filter.
-fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: usize) -> Slice<TaskKey> {
+/// Lists matching tasks after the list position `after`, using the most selective index for the
+/// filter.
+fn some(
+    cluster: &Cluster,
+    job: JobKey,
+    wanted: TaskFilter,
+    after: &str,
+    most: usize,
+) -> Slice<TaskKey> {
     let passes = |task: &&TaskRecord| match wanted {
         TaskFilter::Of(kind) => Kind::of(cluster.latest_of(job, task)).counted() == kind,
         TaskFilter::Group(_) | TaskFilter::All => true,
@@ -63,9 +71,12 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     let has_retries = cluster.runs(job).nth(1).is_some();
     let place = TaskKey(after.parse().unwrap_or(0));
     match wanted {
-        TaskFilter::Group(group) => slice(cluster.failed_alike(job, group, place), most, passes, by_key, key),
+        TaskFilter::Group(group) => {
+            slice(cluster.failed_alike(job, group, place), most, passes, by_key, key)
+        }
         TaskFilter::Of(Kind::Failed) if !has_retries => {
-            let by_end = |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
+            let by_end =
+                |task: &&TaskRecord| format!("{}.{}", task.ended.unwrap_or_default().0, task.key);
             let before = pair(after).map(|(at, task)| (Timestamp(at), TaskKey(task)));
             slice(cluster.latest_failures(job, before), most, passes, by_end, key)
         }
@@ -87,7 +98,8 @@ fn some(cluster: &Cluster, job: JobKey, wanted: TaskFilter, after: &str, most: u
     }
 }
 
-/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks that precede `from`.
+/// Lists tasks in creation order, starting at `from`. `before` is the number of the job's tasks
+/// that precede `from`.
 fn in_order(
     cluster: &Cluster,
     job: JobKey,
@@ -129,14 +141,17 @@ async fn found(
         let next = engine.read(|cluster| some(cluster, job, wanted, &after, ROWS - found.len()));
         found.extend(next.items);
         match next.next {
-            Some(place) if found.len() < ROWS && monotonic().saturating_sub(began) < WITHIN => after = place,
+            Some(place) if found.len() < ROWS && monotonic().saturating_sub(began) < WITHIN => {
+                after = place
+            }
             next => return (found, next),
         }
         tokio::task::yield_now().await;
     }
 }
 
-/// Returns a page of tasks in the order of the address's `sort`, and the offset of the next page. Empty cells come last.
+/// Returns a page of tasks in the order of the address's `sort`, and the offset of the next page.
+/// Empty cells come last.
 async fn sorted(
     ask: &PageRequest,
     address: &Address,
@@ -168,14 +183,19 @@ async fn sorted(
     }
     all.sort_by(|(one, _), (other, _)| {
         let order = one.partial_cmp(other).unwrap_or(Ordering::Equal);
-        one.is_none().cmp(&other.is_none()).then(if sort == column { order } else { order.reverse() })
+        one.is_none().cmp(&other.is_none()).then(if sort == column {
+            order
+        } else {
+            order.reverse()
+        })
     });
     let from = address.get("after").parse().unwrap_or(0).min(all.len());
     let page = all.iter().skip(from).take(ROWS).map(|(_, task)| *task).collect();
     (page, (from + ROWS < all.len()).then(|| (from + ROWS).to_string()))
 }
 
-/// Renders a column's heading. If the table sorts, a click sorts by the column, and a second click reverses the order.
+/// Renders a column's heading. If the table sorts, a click sorts by the column, and a second click
+/// reverses the order.
 fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Markup {
     let reversed = format!("-{column}");
     let (order, next) = match address.get("sort") {
@@ -192,7 +212,9 @@ fn heading(address: &Address, is_sortable: bool, column: &str, text: &str) -> Ma
 /// Returns a failed task's exit code or failure code, and the state of any other task.
 fn outcome(task: &TaskRecord, is_job_over: bool) -> String {
     match (Kind::of(task), &task.failure) {
-        (Kind::Failed, Some(failure)) => words::failure(task.exit_code, &failure.code, &failure.message),
+        (Kind::Failed, Some(failure)) => {
+            words::failure(task.exit_code, &failure.code, &failure.message)
+        }
         (kind, ..) => kind.word(is_job_over).to_owned(),
     }
 }
@@ -214,12 +236,16 @@ pub async fn shown(
     now: Timestamp,
 ) -> (Markup, Markup) {
     let engine = &ask.console.api.engine;
-    let Some(job) = engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned())) else {
+    let Some(job) =
+        engine.read(|cluster| Some(cluster.with_retries(cluster.job(job)?).into_owned()))
+    else {
         return Default::default();
     };
     let wanted = wanted(address, &job.counts);
     let title = match wanted {
-        TaskFilter::Of(Kind::Failed) if engine.read(|cluster| sense(cluster, &job).are_cancelled) => {
+        TaskFilter::Of(Kind::Failed)
+            if engine.read(|cluster| sense(cluster, &job).are_cancelled) =>
+        {
             "Cancelled tasks".to_owned()
         }
         TaskFilter::Of(Kind::Failed) => "Failed tasks".to_owned(),
@@ -228,7 +254,10 @@ pub async fn shown(
                 let like = cluster.failure_groups(job.key).find(|(number, ..)| *number == group);
                 like.map(|(_, like, _)| job_failures::result(like))
             });
-            format!("Tasks that failed{}", like.map_or_else(String::new, |like| format!(": {like}")))
+            format!(
+                "Tasks that failed{}",
+                like.map_or_else(String::new, |like| format!(": {like}"))
+            )
         }
         TaskFilter::Of(kind) => format!("Tasks: {}", kind.word(is_over(&job))),
         TaskFilter::All => "Tasks".to_owned(),
@@ -243,13 +272,17 @@ pub async fn shown(
     let inputs: Vec<_> = tasks.iter().map(|task| inputs::of_task(ask, *task)).collect();
     let columns = sweep::columns(&inputs.iter().filter_map(Option::as_deref).collect::<Vec<_>>());
     let picked = engine.read(|cluster| {
-        let asked = TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
+        let asked =
+            TaskId::new(address.get("task")).ok().and_then(|id| cluster.latest_task(job.key, &id));
         let mut listed =
             tasks.iter().filter_map(|task| Some(cluster.latest_of(job.key, cluster.task(*task)?)));
         // By default, show the first task that can have a log.
         asked.or_else(|| listed.find(|task| task.started.is_some())).cloned()
     });
-    let name = picked.as_ref().map(|task| inputs::name(ask, task.key, task.id.as_str())).unwrap_or_default();
+    let name = picked
+        .as_ref()
+        .map(|task| inputs::name(ask, task.key, task.id.as_str()))
+        .unwrap_or_default();
     let can_choose = ask.visitor.may_act && (retryable == Retryable::All || !is_over(&job));
     let (rows, panel) = engine.read(|cluster| {
         let table = Table {

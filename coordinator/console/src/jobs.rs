@@ -20,13 +20,15 @@ const LOOKED_AT: usize = 100_000;
 /// Renders a job's status in words.
 pub fn standing(cluster: &Cluster, job: &JobRecord) -> Markup {
     let standing = jobs::standing(cluster, job);
-    let is_blocked = || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
+    let is_blocked =
+        || cluster.waiting(job.key).next().is_some_and(|first| first.reason.needs_a_change());
     let status = words::job(
         standing,
         cluster.with_retries(job).counts.failed,
         standing == JobStatus::Waiting && is_blocked(),
     );
-    let results_wait = cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
+    let results_wait =
+        cluster.results_delay(job.key, None, lote_coordinator::clock::wall()).is_some();
     html! { (status) @if results_wait { ", results wait" } }
 }
 
@@ -35,7 +37,8 @@ pub fn is_over(job: &JobRecord) -> bool {
     matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
 }
 
-/// Returns two flags that decide the wording of a job's task counts: the job has ended, and all its failed tasks were cancelled.
+/// Returns two flags that decide the wording of a job's task counts: the job has ended, and all its
+/// failed tasks were cancelled.
 pub fn sense(cluster: &Cluster, job: &JobRecord) -> Sense {
     let are_cancelled = job.counts.failed > 0
         && jobs::standing(cluster, job) == JobStatus::Cancelled
@@ -44,11 +47,17 @@ pub fn sense(cluster: &Cluster, job: &JobRecord) -> Sense {
 }
 
 /// Explains why a job has no running task or never started; `None` if nothing blocks it.
-pub fn obstacle(cluster: &Cluster, caller: &Caller, outlook: &Outlook, job: &JobRecord) -> Option<String> {
+pub fn obstacle(
+    cluster: &Cluster,
+    caller: &Caller,
+    outlook: &Outlook,
+    job: &JobRecord,
+) -> Option<String> {
     if jobs::standing(cluster, job) == JobStatus::Skipped {
         let told = job.spec.environment.iter().find(|one| one.name == AFTER_VARIABLE);
         let told = told.filter(|_| caller.may_read(cluster, job.id.as_str()));
-        let told = told.map_or_else(String::new, |told| format!(" ({})", told.value.replace('\n', "; ")));
+        let told =
+            told.map_or_else(String::new, |told| format!(" ({})", told.value.replace('\n', "; ")));
         return Some(format!("Never started, because of how another job ended{told}"));
     }
     let is_stuck = job.counts.active > 0 && job.counts.running == 0 && !is_over(job);
@@ -68,7 +77,9 @@ pub fn left(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> Option<String
         a_minute => format!("{} a minute", count(a_minute)),
     };
     let left_ms = u128::from(took_ms) * u128::from(rest) / u128::from(done.max(1));
-    goes_on.then(|| format!("{rate}, about {} left", duration(u64::try_from(left_ms).unwrap_or(u64::MAX))))
+    goes_on.then(|| {
+        format!("{rate}, about {} left", duration(u64::try_from(left_ms).unwrap_or(u64::MAX)))
+    })
 }
 
 /// Parses a pagination token: the position in the job list at which a page begins.
@@ -91,13 +102,15 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     };
     let only_mine = !address.get("mine").is_empty();
     let passes = |cluster: &Cluster, job: &JobRecord| {
-        (!only_mine || cluster.exact_owner(job.key) == ask.visitor.caller.person) && has_state(cluster, job)
+        (!only_mine || cluster.exact_owner(job.key) == ask.visitor.caller.person)
+            && has_state(cluster, job)
     };
 
     let (found, next) = find(engine, account, from, passes, SHOWN, LOOKED_AT).await;
     map::prepare(&ask.console, &found).await;
     let outlook = Outlook::new(ask, now);
-    // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock separately.
+    // Finding a job's wait reason may scan all nodes of its pool, so each row takes the read lock
+    // separately.
     let row = |key: JobKey| {
         let facts = job_overview::read(ask, key);
         engine.read(|cluster| {
@@ -107,7 +120,10 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let rows: Vec<Markup> = found.into_iter().filter_map(row).collect();
     let total = engine.read(|cluster| cluster.job_count(account));
     let attention = attention::shown(ask, now).await;
-    Page::new("Jobs", vec![("attention", attention), ("jobs", shown(ask, address, &rows, next, total))])
+    Page::new(
+        "Jobs",
+        vec![("attention", attention), ("jobs", shown(ask, address, &rows, next, total))],
+    )
 }
 
 fn row(
@@ -120,8 +136,8 @@ fn row(
     let id = job.id.as_str();
     // The overview of a retry has the name of its job, so show the retry's own id.
     let name = if cluster.is_part_of_another(job) { Some(id) } else { facts.name.as_deref() };
-    let note =
-        obstacle(cluster, &ask.visitor.caller, outlook, job).or_else(|| left(cluster, job, outlook.now));
+    let note = obstacle(cluster, &ask.visitor.caller, outlook, job)
+        .or_else(|| left(cluster, job, outlook.now));
     html! {
         tr {
             th scope="row" {

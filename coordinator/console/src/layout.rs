@@ -70,7 +70,8 @@ const TABS: [(&str, &str); 7] = [
 ];
 
 /// The pages under the tab Machines.
-const MACHINE_VIEWS: [(&str, &str); 3] = [("cluster", "Overview"), ("pools", "Pools"), ("nodes", "Nodes")];
+const MACHINE_VIEWS: [(&str, &str); 3] =
+    [("cluster", "Overview"), ("pools", "Pools"), ("nodes", "Nodes")];
 
 fn head(title: &str, more: &Markup) -> Markup {
     html! {
@@ -157,7 +158,9 @@ fn outdated(ask: &PageRequest) -> Markup {
 fn others(ask: &PageRequest) -> Vec<String> {
     let here = batch::base(&ask.request);
     ask.console.api.engine.read(|cluster| {
-        let all = cluster.coordinators().filter_map(|member| Some(member.endpoints.as_ref()?.batch.clone()));
+        let all = cluster
+            .coordinators()
+            .filter_map(|member| Some(member.endpoints.as_ref()?.batch.clone()));
         all.map(|url| url.trim_end_matches('/').to_owned()).filter(|url| *url != here).collect()
     })
 }
@@ -171,19 +174,25 @@ pub fn missing() -> Page {
 }
 
 fn plain(title: &str, body: &Markup, more: &Markup) -> String {
-    html! { (DOCTYPE) html lang="en" { (head(title, more)) body { main { (body) } } } }.into_string()
+    html! { (DOCTYPE) html lang="en" { (head(title, more)) body { main { (body) } } } }
+        .into_string()
 }
 
 /// Renders a static page, without JavaScript or live updates.
 pub fn still(title: &str, body: &Markup) -> HttpResponse {
-    guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(title, body, &html! {}))
+    guarded(HttpResponse::Ok()).content_type("text/html; charset=utf-8").body(plain(
+        title,
+        body,
+        &html! {},
+    ))
 }
 
 /// The page for a browser without a valid session. The cookie `back` records the requested page.
 pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
     let body = html! {
         h1 { "Sign in" }
-        // Visible only if the URL's fragment names this element; the page's script sets that fragment.
+        // Visible only if the URL's fragment names this element; the page's script sets that
+        // fragment.
         p.warning #not-done { "You were signed out, so nothing was done." }
         p { "On a machine that has the cluster's settings, run" }
         pre { "lote console" }
@@ -200,7 +209,11 @@ pub fn strangers_page(back: Option<Cookie<'static>>) -> HttpResponse {
 /// A page that forwards the browser to `path`.
 pub fn leads_to(path: &str) -> String {
     let body = html! { p { a href=(path) { "To the console" } } };
-    plain("Signed in", &body, &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); })
+    plain(
+        "Signed in",
+        &body,
+        &html! { meta http-equiv="refresh" content=(format!("0;url={path}")); },
+    )
 }
 
 /// The action that a form submits, with the names of its targets.
@@ -211,7 +224,8 @@ pub struct FormAction<'a> {
     pub asks: Option<&'a str>,
 }
 
-/// Renders an action button, unless the visitor is read-only. An action that needs confirmation is styled as irreversible.
+/// Renders an action button, unless the visitor is read-only. An action that needs confirmation is
+/// styled as irreversible.
 pub fn button(ask: &PageRequest, text: &str, deed: &FormAction) -> Markup {
     form(ask, deed, &html! { button.danger[deed.asks.is_some()] { (text) } })
 }

@@ -5,8 +5,9 @@
 //!                                                                    └► or a stream of the sections that change (live)
 //! POST ─► cookie, Origin ─► actions ─► operations of the Azure Batch API
 //! ```
-//! Each view has a URL, and each page is complete without JavaScript. The script only adds live updates, draws maps and follows logs. The
-//! templates escape all text that comes from users and tasks.
+//! Each view has a URL, and each page is complete without JavaScript. The script only adds live
+//! updates, draws maps and follows logs. The templates escape all text that comes from users and
+//! tasks.
 
 mod actions;
 mod address;
@@ -94,7 +95,8 @@ struct Console {
     past: Arc<usage::PastUsageCache>,
 }
 
-/// Starts the console, and returns what registers its pages. Pass this function to `Coordinator::start_with_console`.
+/// Starts the console, and returns what registers its pages. Pass this function to
+/// `Coordinator::start_with_console`.
 pub fn routes(sources: ConsoleSources) -> Arc<Configure> {
     let console = Console {
         live: Live::start(&sources.batch.engine),
@@ -152,7 +154,8 @@ impl FromRequest for PageRequest {
                 let page = layout::strangers_page(sign_in::way_back(&request));
                 InternalError::from_response("not signed in", page)
             };
-            let console = request.app_data::<web::Data<Console>>().map(|console| Console::clone(console));
+            let console =
+                request.app_data::<web::Data<Console>>().map(|console| Console::clone(console));
             let console = console.ok_or_else(stranger)?;
             let visitor = sign_in::visitor(&request, &console.api).await.ok_or_else(stranger)?;
             Ok(PageRequest { console, request, visitor })
@@ -169,7 +172,8 @@ impl PageRequest {
     /// Whether an open page is requesting its stream of live updates.
     fn follows(&self) -> bool {
         let wanted = self.request.headers().get(header::ACCEPT);
-        wanted.is_some_and(|accept: &HeaderValue| accept.as_bytes().starts_with(b"text/event-stream"))
+        wanted
+            .is_some_and(|accept: &HeaderValue| accept.as_bytes().starts_with(b"text/event-stream"))
     }
 
     /// Requires a key holder, for actions that the APIs refuse to access tokens.
@@ -181,24 +185,25 @@ impl PageRequest {
     /// Checks that the visitor has `right` on a job.
     fn check(&self, right: Right, job: &str) -> Result<(), Error> {
         let caller = &self.visitor.caller;
-        let (who, subject) =
-            self.console.api.engine.read(|cluster| {
-                (caller.who(cluster), AccessProperties::of_job(cluster, caller.account, job))
-            });
+        let (who, subject) = self.console.api.engine.read(|cluster| {
+            (caller.who(cluster), AccessProperties::of_job(cluster, caller.account, job))
+        });
         access::check_found(&who, right, Thing::Job(job), subject).map(drop)
     }
 
-    /// Whether the visitor has `right` on a container. Other users' containers are treated as nonexistent.
+    /// Whether the visitor has `right` on a container. Other users' containers are treated as
+    /// nonexistent.
     fn has_container(&self, right: Right, container: &str) -> bool {
         let Caller { account, person, rights, .. } = &self.visitor.caller;
         let engine = &self.console.api.engine;
         !is_closed_to(rights, container)
-            && person
-                .as_ref()
-                .is_none_or(|person| container_rights::has_right(engine, *account, container, right, person))
+            && person.as_ref().is_none_or(|person| {
+                container_rights::has_right(engine, *account, container, right, person)
+            })
     }
 
-    /// Returns a copy of this request with `may_act` restricted for the given page: users may change only their own jobs and containers.
+    /// Returns a copy of this request with `may_act` restricted for the given page: users may
+    /// change only their own jobs and containers.
     fn at(&self, address: &Address, parts: &[&str]) -> PageRequest {
         let mut ask = self.clone();
         ask.visitor.may_act &= match (&self.visitor.caller.person, parts) {
@@ -218,7 +223,8 @@ impl PageRequest {
         let caller = &self.visitor.caller;
         self.console.api.engine.read(|cluster| {
             let subject = AccessProperties::of_schedule(cluster, caller.account, id);
-            access::check_found(&caller.who(cluster), Right::Change, Thing::Schedule(id), subject).is_ok()
+            access::check_found(&caller.who(cluster), Right::Change, Thing::Schedule(id), subject)
+                .is_ok()
         })
     }
 
@@ -237,12 +243,20 @@ impl PageRequest {
     /// Whether this visitor is a cluster operator.
     fn is_operator(&self) -> bool {
         let caller = &self.visitor.caller;
-        caller.holds_key && self.console.api.engine.read(|cluster| cluster.operator()) == Some(caller.account)
+        caller.holds_key
+            && self.console.api.engine.read(|cluster| cluster.operator()) == Some(caller.account)
     }
 
     /// Performs a Batch operation as the visitor.
-    async fn perform(&self, operation: Operation, names: &[&str], body: &Value) -> Result<Value, Error> {
-        let answer = self.perform_with(operation, names, body, (Query::default(), &HeaderMap::new())).await?;
+    async fn perform(
+        &self,
+        operation: Operation,
+        names: &[&str],
+        body: &Value,
+    ) -> Result<Value, Error> {
+        let answer = self
+            .perform_with(operation, names, body, (Query::default(), &HeaderMap::new()))
+            .await?;
         match answer.body {
             Body::Json(bytes) => Ok(serde_json::from_slice(&bytes).unwrap_or_default()),
             _ => Ok(Value::Null),
@@ -264,8 +278,9 @@ impl PageRequest {
 
 /// Adds the security headers that keep untrusted text from running as content in the browser.
 fn guarded(mut answer: HttpResponseBuilder) -> HttpResponseBuilder {
-    const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                          form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+    const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src \
+                          'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; \
+                          frame-ancestors 'none'";
     answer
         .insert_header((header::CONTENT_SECURITY_POLICY, POLICY))
         .insert_header((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))

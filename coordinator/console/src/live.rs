@@ -1,4 +1,5 @@
-//! Keeps open pages up to date: sends each page its changed sections as server-sent events, at most twice a second.
+//! Keeps open pages up to date: sends each page its changed sections as server-sent events, at most
+//! twice a second.
 //!
 //! A page is rendered once for all visitors who have it open.
 
@@ -19,7 +20,8 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{mpsc, watch};
 
 const BETWEEN: Duration = Duration::from_millis(500);
-/// Maximum interval between updates, even without events: some data changes without an event, and proxies close idle connections.
+/// Maximum interval between updates, even without events: some data changes without an event, and
+/// proxies close idle connections.
 const AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 /// Maximum number of rendered pages cached for other visitors.
 const PAGES_MAX: usize = 1_000;
@@ -42,7 +44,8 @@ impl Live {
         let mut events = engine.events();
         tokio::spawn(async move {
             loop {
-                if let Ok(Err(RecvError::Closed)) = tokio::time::timeout(AT_LEAST_EVERY, events.recv()).await
+                if let Ok(Err(RecvError::Closed)) =
+                    tokio::time::timeout(AT_LEAST_EVERY, events.recv()).await
                 {
                     return;
                 }

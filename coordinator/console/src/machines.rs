@@ -85,8 +85,12 @@ fn gpus(ask: &PageRequest, host: &Host) -> Option<String> {
     let key = HostKey(host.host);
     ask.console.api.engine.read(|cluster| {
         let (all, free) = cluster.machine_of(key).filter(|(all, _)| all.gpus > 0)?;
-        let of_type =
-            cluster.host(key)?.capacity.gpu_type().map(|name| format!(", {name}")).unwrap_or_default();
+        let of_type = cluster
+            .host(key)?
+            .capacity
+            .gpu_type()
+            .map(|name| format!(", {name}"))
+            .unwrap_or_default();
         let used = all.gpus.saturating_sub(free.gpus);
         Some(format!("{used} of {} in use{of_type}{}", all.gpus, shared_mark(host.shares_machine)))
     })

@@ -1,7 +1,9 @@
-//! Drawings that read every task of a job: the task grid, which the page's script draws ([`grid`]), the same tasks
-//! in one line ([`strip`]), their run times ([`times`]) and their dependencies ([`graph`]).
+//! Drawings that read every task of a job: the task grid, which the page's script draws ([`grid`]),
+//! the same tasks in one line ([`strip`]), their run times ([`times`]) and their dependencies
+//! ([`graph`]).
 //!
-//! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for twenty times its computation time.
+//! Each drawing is computed in short steps and cached. Except for strips, a drawing is reused for
+//! twenty times its computation time.
 
 mod graph;
 mod grid;
@@ -37,10 +39,18 @@ struct Made {
 pub struct DrawingCache(Mutex<BTreeMap<(JobKey, &'static str), Made>>);
 
 impl DrawingCache {
-    async fn get(&self, what: (JobKey, &'static str), make: impl Future<Output = String>) -> Arc<str> {
+    async fn get(
+        &self,
+        what: (JobKey, &'static str),
+        make: impl Future<Output = String>,
+    ) -> Arc<str> {
         let began = clock::monotonic();
-        let known =
-            self.0.lock().get(&what).filter(|made| began < made.again_at).map(|made| Arc::clone(&made.text));
+        let known = self
+            .0
+            .lock()
+            .get(&what)
+            .filter(|made| began < made.again_at)
+            .map(|made| Arc::clone(&made.text));
         if let Some(text) = known {
             return text;
         }
@@ -71,10 +81,9 @@ struct Walk {
 
 impl Walk {
     fn of(console: &Console, job: JobKey) -> Walk {
-        let (from, left) = console
-            .api
-            .engine
-            .read(|cluster| (cluster.first_task(job).unwrap_or_default(), runs::task_count(cluster, job)));
+        let (from, left) = console.api.engine.read(|cluster| {
+            (cluster.first_task(job).unwrap_or_default(), runs::task_count(cluster, job))
+        });
         Walk { job, from, left }
     }
 
@@ -127,8 +136,11 @@ pub async fn task(ask: PageRequest, path: web::Path<(String, usize)>) -> HttpRes
         let mut walk = Walk::of(&ask.console, key);
         while let Some(part) = walk.next(&ask.console, |_, task| task.key).await {
             if let Some(task) = part.get(number) {
-                found =
-                    ask.console.api.engine.read(|cluster| cluster.task(*task).map(|task| task.id.clone()));
+                found = ask
+                    .console
+                    .api
+                    .engine
+                    .read(|cluster| cluster.task(*task).map(|task| task.id.clone()));
                 break;
             }
             number -= part.len();
@@ -143,7 +155,8 @@ pub async fn task(ask: PageRequest, path: web::Path<(String, usize)>) -> HttpRes
     }
 }
 
-/// Renders when a job's tasks ran. The cached drawing names inputs, so the visitor must have the right to read the job.
+/// Renders when a job's tasks ran. The cached drawing names inputs, so the visitor must have the
+/// right to read the job.
 pub async fn times(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
     let make = async { times::draw(ask, job, now).await.into_string() };
     PreEscaped(ask.console.kept.get((job, "times"), make).await.to_string())

@@ -1,4 +1,5 @@
-//! The node pages: a map of all nodes, a table of the nodes that need attention, and the page of one node.
+//! The node pages: a map of all nodes, a table of the nodes that need attention, and the page of
+//! one node.
 
 use super::address::{Address, encoded, link};
 use super::layout::{FormAction, Page, button};
@@ -34,7 +35,9 @@ impl Shade {
 
     /// Encodes a node as one character: a letter for its state, or a digit for its load.
     fn letter(self, cluster: &Cluster, node: &NodeRecord) -> char {
-        let digit = |part: u64, whole: u64| char::from(b'0' + (part * 9).div_ceil(whole.max(1)).min(9) as u8);
+        let digit = |part: u64, whole: u64| {
+            char::from(b'0' + (part * 9).div_ceil(whole.max(1)).min(9) as u8)
+        };
         match self {
             // Each CSS class has a unique first letter.
             Shade::State => node_class(node.state).chars().next().unwrap_or('u'),
@@ -52,7 +55,11 @@ fn rank(class: &str) -> Option<usize> {
 }
 
 /// Calls `look` for each node, pool by pool.
-pub async fn each(ask: &PageRequest, pools: Vec<PoolKey>, mut look: impl FnMut(&Cluster, &NodeRecord)) {
+pub async fn each(
+    ask: &PageRequest,
+    pools: Vec<PoolKey>,
+    mut look: impl FnMut(&Cluster, &NodeRecord),
+) {
     let mut pools = pools.into_iter().peekable();
     let mut seen = None;
     let looking = ask.console.api.engine.by_turns(|cluster, turn| {
@@ -71,7 +78,8 @@ pub async fn each(ask: &PageRequest, pools: Vec<PoolKey>, mut look: impl FnMut(&
     looking.await;
 }
 
-/// Returns the map's data (a letter per node, with separators between pools) and all nodes, the most urgent first.
+/// Returns the map's data (a letter per node, with separators between pools) and all nodes, the
+/// most urgent first.
 async fn all(
     ask: &PageRequest,
     pools: Vec<PoolKey>,
@@ -94,7 +102,10 @@ async fn all(
 
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let by = address.get("by");
-    let shade = Shade::ALL.iter().find(|(_, name, _)| *name == by).map_or(Shade::State, |(shade, ..)| *shade);
+    let shade = Shade::ALL
+        .iter()
+        .find(|(_, name, _)| *name == by)
+        .map_or(Shade::State, |(shade, ..)| *shade);
     let wanted = address.get("pool");
     let from = address.get("from").parse::<usize>().unwrap_or(0);
     let engine = &ask.console.api.engine;
@@ -102,7 +113,8 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         let pools = cluster.pools(ask.visitor.caller.account, None);
         pools.map(|pool| (pool.key, pool.id.to_string())).collect()
     });
-    let chosen = pools.iter().filter(|(_, id)| wanted.is_empty() || wanted == id).map(|(pool, _)| *pool);
+    let chosen =
+        pools.iter().filter(|(_, id)| wanted.is_empty() || wanted == id).map(|(pool, _)| *pool);
     let (cells, nodes) = all(ask, chosen.collect(), shade).await;
     let of = |wanted: &str| nodes.iter().filter(|(found, _)| *found == rank(wanted)).count() as u64;
     let total = nodes.len();
@@ -188,7 +200,8 @@ fn text(value: &Value) -> &str {
 }
 
 pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
-    let facts = ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
+    let facts =
+        ask.console.api.engine.read(|cluster| of_node(cluster, &ask.visitor.caller, pool, name))?;
     let names = [("pool", pool), ("node", name)];
     let deed = |what, asks| FormAction { what, names: &names, asks };
     let known = facts.state.known().unwrap_or(NodeState::Unknown);
@@ -200,8 +213,9 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
         && !is_in_transition
         && !matches!(known, NodeState::Deallocated | NodeState::Preempted);
     let is_enabled = facts.scheduling == SchedulingState::Enabled;
-    let file =
-        |name: &str| format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()));
+    let file = |name: &str| {
+        format!("{ROOT}/node-file/{}/{}/{name}", encoded(pool), encoded(facts.node.as_str()))
+    };
     let head = html! {
         div.head {
             h1 title=(facts.node) { (wording::node(&facts.node)) }
@@ -244,7 +258,8 @@ pub async fn one(ask: &PageRequest, pool: &str, name: &str) -> Option<Page> {
             }
         }
     };
-    let node = ask.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
+    let node =
+        ask.perform(Operation::NodeGet, &[pool, name], &Value::Null).await.unwrap_or_default();
     let recent = node["recentTasks"].as_array().cloned().unwrap_or_default();
     let lately = html! {
         @if !recent.is_empty() {

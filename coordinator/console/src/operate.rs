@@ -1,5 +1,5 @@
-//! Operators' actions on the cluster: members, join tokens, upgrades and storage. Each action exists as a command,
-//! too (`lote host`, `token`, `upgrade`, `storage`).
+//! Operators' actions on the cluster: members, join tokens, upgrades and storage. Each action
+//! exists as a command, too (`lote host`, `token`, `upgrade`, `storage`).
 
 use super::PageRequest;
 use super::actions::{Form, Said};
@@ -23,12 +23,17 @@ async fn heard(answer: HttpResponse) -> Result<Value, Error> {
     let body = to_bytes(answer.into_body()).await.unwrap_or_default();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let why = body["message"]["value"].as_str().unwrap_or_default().to_owned();
-    if is_good { Ok(body) } else { Err(Error::new(Code::OperationInvalidForCurrentState).because(why)) }
+    if is_good {
+        Ok(body)
+    } else {
+        Err(Error::new(Code::OperationInvalidForCurrentState).because(why))
+    }
 }
 
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let what = form.get("what");
-    // Setting the number of copies affects only the caller's account, so that action needs no operator rights.
+    // Setting the number of copies affects only the caller's account, so that action needs no
+    // operator rights.
     ask.needs_key()?;
     if !ask.is_operator() && what != "storage-copies" {
         return Err(Code::InsufficientAccountPermissions.into());
@@ -38,11 +43,13 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let peer = || form.get("peer").to_owned();
     match what {
         "host-drain" => {
-            propose(ask, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: true }).await?;
+            propose(ask, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: true })
+                .await?;
             Said::here("Draining: no more tasks will start here, and running ones will finish.")
         }
         "host-resume" => {
-            propose(ask, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: false }).await?;
+            propose(ask, keys::CLUSTER, Action::HostMaintain { peer: peer(), begins: false })
+                .await?;
             Said::here("New tasks can start here again.")
         }
         "member-remove" => {
@@ -52,9 +59,13 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         "token-make" => {
             let role = form.get("role");
             let wanted = NewToken {
-                role: role.parse().map_err(|_| Error::property("role", role, "worker or coordinator"))?,
+                role: role
+                    .parse()
+                    .map_err(|_| Error::property("role", role, "worker or coordinator"))?,
                 uses: u32::try_from(form.number("uses")?).unwrap_or(0),
-                expires_seconds: u64::try_from(form.number("hours")?).unwrap_or(0).saturating_mul(HOUR_S),
+                expires_seconds: u64::try_from(form.number("hours")?)
+                    .unwrap_or(0)
+                    .saturating_mul(HOUR_S),
                 note: form.get("note").to_owned(),
                 grants_trust: false,
             };
@@ -62,7 +73,9 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
             let made = heard(members::make_token(&admin, wanted).await).await?;
             let MadeToken { token, .. } = serde_json::from_value(made)
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string()))?;
-            Said::once(format!("On each new machine:\nlote {command} --data-dir FOLDER --join {token}"))
+            Said::once(format!(
+                "On each new machine:\nlote {command} --data-dir FOLDER --join {token}"
+            ))
         }
         "token-revoke" => {
             let token = form.get("token");
@@ -73,7 +86,10 @@ pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
         }
         "upgrade-hold" => {
             propose(ask, keys::CLUSTER, Action::VersionHold).await?;
-            Said::here("The version is held: you can switch to the new build and back until you release it.")
+            Said::here(
+                "The version is held: you can switch to the new build and back until you release \
+                 it.",
+            )
         }
         "upgrade-release" => {
             propose(ask, keys::CLUSTER, Action::VersionRelease).await?;

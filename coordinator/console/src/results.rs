@@ -1,4 +1,5 @@
-//! Finds the result files of tasks: in a task's folder or, if the folder is gone, in the containers that `outputFiles` names.
+//! Finds the result files of tasks: in a task's folder or, if the folder is gone, in the containers
+//! that `outputFiles` names.
 //!
 //! ```text
 //! a task ─► its folder, without its input files ───┐
@@ -72,7 +73,9 @@ impl Made {
             ResultLocation::Task { job, task } => {
                 format!("{ROOT}/file/{}/{}/{path}", encoded(job), encoded(task))
             }
-            ResultLocation::Container(container) => format!("{ROOT}/blob/{}/{path}", encoded(container)),
+            ResultLocation::Container(container) => {
+                format!("{ROOT}/blob/{}/{path}", encoded(container))
+            }
         }
     }
 }
@@ -80,7 +83,8 @@ impl Made {
 /// A stream of a file's bytes.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// Opens a file, and returns a byte count and a stream of these bytes. `most` limits the read to the file's first bytes.
+/// Opens a file, and returns a byte count and a stream of these bytes. `most` limits the read to
+/// the file's first bytes.
 pub async fn open(
     ask: &PageRequest,
     place: &ResultLocation,
@@ -97,7 +101,10 @@ pub async fn open(
                 headers.insert(HeaderName::from_static("ocp-range"), range);
             }
             let with = (Query::default(), &headers);
-            match ask.perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with).await {
+            match ask
+                .perform_with(Operation::TaskFileGet, &[job, task, path], &Value::Null, with)
+                .await
+            {
                 // An empty file rejects every range, so return an empty stream.
                 Err(error) if error.code == Code::InvalidRange => Ok(nothing()),
                 Err(error) => Err(error),
@@ -123,7 +130,8 @@ pub async fn open(
     }
 }
 
-/// Locations in which several tasks of a job may have stored files, each as a container and a name prefix.
+/// Locations in which several tasks of a job may have stored files, each as a container and a name
+/// prefix.
 pub type Shared = BTreeSet<(String, String)>;
 
 /// The result files that were found for a task.
@@ -131,7 +139,8 @@ pub type Shared = BTreeSet<(String, String)>;
 pub struct TaskResults {
     pub files: Vec<Made>,
     pub has_more: bool,
-    /// Places where this task and other tasks have stored files. Which task stored which file is not known.
+    /// Places where this task and other tasks have stored files. Which task stored which file is
+    /// not known.
     pub shared: Shared,
 }
 
@@ -143,10 +152,13 @@ pub struct Span {
 }
 
 impl Span {
-    /// The time in which a task stored its files; `None` until it has ended. Blobs are dated by the leader's clock, so the span ends when
-    /// the leader recorded the task's end. The host's own end time may be earlier, because its clock lags by the network's delay.
+    /// The time in which a task stored its files; `None` until it has ended. Blobs are dated by the
+    /// leader's clock, so the span ends when the leader recorded the task's end. The host's own end
+    /// time may be earlier, because its clock lags by the network's delay.
     fn of(task: &TaskRecord) -> Option<Span> {
-        task.started.zip(task.ended).map(|(from, ended)| Span { from, until: ended.max(task.state_changed) })
+        task.started
+            .zip(task.ended)
+            .map(|(from, ended)| Span { from, until: ended.max(task.state_changed) })
     }
 
     /// Merges two spans: from the earlier start to the later end.
@@ -159,7 +171,8 @@ impl Span {
 pub struct Finder<'a> {
     ask: &'a PageRequest,
     job: &'a str,
-    /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks share that folder.
+    /// Two sample tasks of the job. If a task stores into the same folder as a sample, all tasks
+    /// share that folder.
     some: Vec<TaskId>,
     /// Caches the names and lengths of input files, keyed by the tasks' `resourceFiles`.
     given: Mutex<BTreeMap<String, Arc<BTreeMap<String, u64>>>>,
@@ -167,11 +180,9 @@ pub struct Finder<'a> {
 
 impl<'a> Finder<'a> {
     pub fn new(ask: &'a PageRequest, job: &'a str, key: JobKey) -> Finder<'a> {
-        let some = ask
-            .console
-            .api
-            .engine
-            .read(|cluster| cluster.tasks_of(key, None).take(2).map(|task| task.id.clone()).collect());
+        let some = ask.console.api.engine.read(|cluster| {
+            cluster.tasks_of(key, None).take(2).map(|task| task.id.clone()).collect()
+        });
         Finder { ask, job, some, given: Mutex::default() }
     }
 
@@ -197,7 +208,8 @@ impl<'a> Finder<'a> {
                     let name = file.name.strip_prefix(WORKING).unwrap_or(&file.name);
                     given.get(name) == Some(&file.length)
                 };
-                let place = ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
+                let place =
+                    ResultLocation::Task { job: self.job.to_owned(), task: task.to_owned() };
                 let made = |file: Listed| Made {
                     place: place.clone(),
                     path: file.name,
@@ -215,8 +227,8 @@ impl<'a> Finder<'a> {
         }
     }
 
-    /// Returns the names and lengths of the input files from the account's own storage. A different length shows that a task changed a
-    /// file.
+    /// Returns the names and lengths of the input files from the account's own storage. A different
+    /// length shows that a task changed a file.
     fn given(&self, files: &Value) -> Arc<BTreeMap<String, u64>> {
         let key = files.to_string();
         if let Some(known) = self.given.lock().get(&key) {
@@ -232,7 +244,8 @@ impl<'a> Finder<'a> {
                 name => Some(name.to_owned()),
             };
             let folder = if to.is_empty() { String::new() } else { format!("{to}/") };
-            let blobs = container.map(|container| stored(self.ask, &container, text("blobPrefix"), None));
+            let blobs =
+                container.map(|container| stored(self.ask, &container, text("blobPrefix"), None));
             for (name, length) in blobs.into_iter().flatten() {
                 given.insert(format!("{folder}{name}"), length);
             }
@@ -311,7 +324,12 @@ fn own_container(ask: &PageRequest, url: &str) -> Option<String> {
 }
 
 /// Names and lengths of the blobs with `prefix` that were written during `written`.
-pub fn stored(ask: &PageRequest, container: &str, prefix: &str, written: Option<Span>) -> Vec<(String, u64)> {
+pub fn stored(
+    ask: &PageRequest,
+    container: &str,
+    prefix: &str,
+    written: Option<Span>,
+) -> Vec<(String, u64)> {
     if !ask.has_container(Right::Read, container) {
         return Vec::new();
     }
@@ -348,8 +366,14 @@ mod tests {
         let end = Some(AttemptEnd { at: w.now.plus_ms(50), outcome: exited(0) });
         w.pass_ms(80);
         let stored = w.now;
-        w.ok(Action::Report { node, attempts: vec![AttemptReport { attempt, started: None, end }] });
-        assert!(Span::of(w.record(task)).is_some_and(|span| span.from <= stored && stored <= span.until));
+        w.ok(Action::Report {
+            node,
+            attempts: vec![AttemptReport { attempt, started: None, end }],
+        });
+        assert!(
+            Span::of(w.record(task))
+                .is_some_and(|span| span.from <= stored && stored <= span.until)
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Retries tasks of a job from the console. A browser cannot prove a Unix identity, so tasks that ran as a user need `lote job retry`.
+//! Retries tasks of a job from the console. A browser cannot prove a Unix identity, so tasks that
+//! ran as a user need `lote job retry`.
 
 use super::PageRequest;
 use lote_api::retry::{Retried, Retry, Which};
@@ -19,13 +20,15 @@ pub async fn run_again(ask: &PageRequest, job: &str, which: Which) -> Result<Ret
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retryable {
     All,
-    /// The tasks run as the visitor. Failed ones start again in their open job, which needs no new proof of identity.
+    /// The tasks run as the visitor. Failed ones start again in their open job, which needs no new
+    /// proof of identity.
     Failed,
     None,
 }
 
 impl Retryable {
-    /// Judges by the first task of each run, because all tasks of one submission run as the same user. Reads from disk.
+    /// Judges by the first task of each run, because all tasks of one submission run as the same
+    /// user. Reads from disk.
     pub fn of(ask: &PageRequest, job: &str) -> Retryable {
         let engine = &ask.console.api.engine;
         let caller = &ask.visitor.caller;

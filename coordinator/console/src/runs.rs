@@ -1,4 +1,5 @@
-//! The tasks of a job together with its retries. A task keeps the position of its first run, and `--resume` can add tasks at the end.
+//! The tasks of a job together with its retries. A task keeps the position of its first run, and
+//! `--resume` can add tasks at the end.
 
 use super::words::Kind;
 use lote_coordinator::state::{Cluster, TaskRecord};

@@ -38,7 +38,11 @@ fn time(value: &Value) -> Markup {
 }
 
 fn span(value: &Value) -> Option<String> {
-    value.as_str().and_then(Span::parse).and_then(Span::as_limit_ms).map(|ms| Seconds(ms / 1_000).to_string())
+    value
+        .as_str()
+        .and_then(Span::parse)
+        .and_then(Span::as_limit_ms)
+        .map(|ms| Seconds(ms / 1_000).to_string())
 }
 
 pub async fn page(ask: &PageRequest) -> Page {
@@ -80,10 +84,9 @@ fn listed(schedules: &[Value]) -> Markup {
 fn may_change(ask: &PageRequest, schedule: &Value) -> bool {
     let caller = &ask.visitor.caller;
     let id = schedule["id"].as_str().unwrap_or_default();
-    let (who, subject) =
-        ask.console.api.engine.read(|cluster| {
-            (caller.who(cluster), AccessProperties::of_schedule(cluster, caller.account, id))
-        });
+    let (who, subject) = ask.console.api.engine.read(|cluster| {
+        (caller.who(cluster), AccessProperties::of_schedule(cluster, caller.account, id))
+    });
     ask.may_add() && may(&who, Right::Change, subject.unwrap_or_default().owner.as_ref(), false)
 }
 
@@ -150,7 +153,9 @@ async fn made(ask: &PageRequest, id: &str) -> Markup {
 pub async fn carry_out(ask: &PageRequest, form: &Form) -> Result<Said, Error> {
     let schedule = form.get("schedule");
     let (operation, text) = match form.get("what") {
-        "schedule-pause" => (Operation::ScheduleDisable, "It creates no more jobs. A running job continues."),
+        "schedule-pause" => {
+            (Operation::ScheduleDisable, "It creates no more jobs. A running job continues.")
+        }
         "schedule-resume" => (Operation::ScheduleEnable, "It creates jobs again."),
         "schedule-end" => (Operation::ScheduleTerminate, "It ends, and its running job with it."),
         "schedule-delete" => {

@@ -1,8 +1,10 @@
-//! Signing in to the console. Account keys never reach a browser: `lote console` prints a single-use link, and the browser exchanges the
-//! link for a cookie. The cookie's token is valid only for the console ([`Door`]).
+//! Signing in to the console. Account keys never reach a browser: `lote console` prints a
+//! single-use link, and the browser exchanges the link for a cookie. The cookie's token is valid
+//! only for the console ([`Door`]).
 //!
-//! The link and the cookie both hold access tokens, which are part of the cluster state. So a link works only once, whichever coordinators
-//! create and open it, and revoking the token of a console session (a "view") ends that session.
+//! The link and the cookie both hold access tokens, which are part of the cluster state. So a link
+//! works only once, whichever coordinators create and open it, and revoking the token of a console
+//! session (a "view") ends that session.
 
 use super::address::encoded;
 use super::{Console, PAGES, ROOT, guarded, layout};
@@ -35,7 +37,8 @@ pub(super) struct SignInRequest {
     read_only: bool,
 }
 
-/// Returns the rights of a link created by this caller. A person's console session has that person's rights.
+/// Returns the rights of a link created by this caller. A person's console session has that
+/// person's rights.
 fn rights_of(caller: &Caller, read_only: bool) -> Result<Rights, Error> {
     match (&caller.rights, read_only) {
         (Rights::Person(_), true) => {
@@ -61,7 +64,8 @@ pub(super) async fn make_link(
         Err(error) => return refuse(&error),
     };
     match link(&console.api, caller.account, rights, MINUTE_MS).await {
-        Ok(path) => HttpResponse::Ok().json(ConsoleLink { link: format!("{}{path}", batch::base(&request)) }),
+        Ok(path) => HttpResponse::Ok()
+            .json(ConsoleLink { link: format!("{}{path}", batch::base(&request)) }),
         Err(error) => refuse(&error),
     }
 }
@@ -95,7 +99,8 @@ impl Visitor {
         let now = (api.clock)();
         let Bearer { account, name, number, rights, person, agent, .. } =
             api.engine.read(|cluster| Bearer::at(Door::Console, cookie.value(), cluster, now))?;
-        // Only key holders and persons can create links, so a session with all rights comes from a key holder.
+        // Only key holders and persons can create links, so a session with all rights comes from a
+        // key holder.
         let holds_key = rights == Rights::All;
         let may_act = rights != Rights::Read;
         let caller = Caller { account, name, rights, person, holds_key, agent };
@@ -113,8 +118,8 @@ pub(super) async fn visitor(request: &HttpRequest, api: &BatchApi) -> Option<Vis
     Visitor::of(request, api)
 }
 
-/// Returns the session cookie's name. The name includes the port: browsers send a host's cookies to all of its ports, and each port may
-/// belong to a different cluster.
+/// Returns the session cookie's name. The name includes the port: browsers send a host's cookies to
+/// all of its ports, and each port may belong to a different cluster.
 fn cookie_name(request: &HttpRequest) -> String {
     let base = batch::base(request);
     let port = base.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
@@ -134,14 +139,17 @@ fn back_name(request: &HttpRequest) -> String {
     format!("{}-back", cookie_name(request))
 }
 
-/// Returns a cookie that records the requested page, so that the browser returns to that page after signing in.
+/// Returns a cookie that records the requested page, so that the browser returns to that page after
+/// signing in.
 pub(super) fn way_back(request: &HttpRequest) -> Option<Cookie<'static>> {
     let accepts = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     let is_page = request.match_pattern().as_deref() == Some(PAGES)
         && accepts.is_some_and(|accepts| accepts.starts_with("text/html"));
     let here = request.uri().path_and_query().filter(|_| is_page)?;
-    let cookie = Cookie::build(back_name(request), encoded(here.as_str())).path(ROOT).http_only(true);
-    // With `Lax`, the browser also sends the cookie when it follows an external link, such as one in a terminal.
+    let cookie =
+        Cookie::build(back_name(request), encoded(here.as_str())).path(ROOT).http_only(true);
+    // With `Lax`, the browser also sends the cookie when it follows an external link, such as one
+    // in a terminal.
     Some(
         cookie
             .same_site(SameSite::Lax)
@@ -157,8 +165,9 @@ pub(super) struct Opened {
     code: String,
 }
 
-/// Handles a sign-in link. Responds with a forwarding page instead of an HTTP redirect: a browser that arrives from another site does not
-/// send the `SameSite=Strict` cookie until one of our own pages starts the navigation.
+/// Handles a sign-in link. Responds with a forwarding page instead of an HTTP redirect: a browser
+/// that arrives from another site does not send the `SameSite=Strict` cookie until one of our own
+/// pages starts the navigation.
 pub(super) async fn enter(
     request: HttpRequest,
     opened: web::Query<Opened>,
@@ -171,7 +180,8 @@ pub(super) async fn enter(
     cookie.set_max_age(time::Duration::days(LOOKING_DAYS as i64));
     let back = request.cookie(&back_name(&request)).map(|back| percent_decode(back.value(), false));
     // Forward only to console pages, whatever the cookie contains.
-    let back = back.filter(|back| back.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?'])));
+    let back = back
+        .filter(|back| back.strip_prefix(ROOT).is_some_and(|rest| rest.starts_with(['/', '?'])));
     let mut gone = Cookie::build(back_name(&request), "").path(ROOT).finish();
     gone.make_removal();
     guarded(HttpResponse::Ok())

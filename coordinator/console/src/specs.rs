@@ -9,9 +9,11 @@ use std::borrow::Cow;
 /// Redaction rules for a page. Passwords in URLs are always hidden.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpecRedaction {
-    /// Whether the visitor is read-only, and so may see neither environment values nor URL signatures.
+    /// Whether the visitor is read-only, and so may see neither environment values nor URL
+    /// signatures.
     looks_only: bool,
-    /// Whether to hide URL paths: anyone who has the URL given to `--notify` could post to a user's chat.
+    /// Whether to hide URL paths: anyone who has the URL given to `--notify` could post to a user's
+    /// chat.
     notifies: bool,
 }
 
@@ -65,11 +67,16 @@ impl SpecRedaction {
         match value {
             Value::Object(members) => {
                 let veil = |(key, value): (&String, &Value)| match key.as_str() {
-                    "value" if self.looks_only && name.to_lowercase().ends_with("environmentsettings") => {
+                    "value"
+                        if self.looks_only
+                            && name.to_lowercase().ends_with("environmentsettings") =>
+                    {
                         (key.clone(), Value::from("…"))
                     }
                     _ if self.looks_only && is_secret(key) => (key.clone(), Value::from("…")),
-                    _ => (key.clone(), self.value(if value.is_array() { key } else { name }, value)),
+                    _ => {
+                        (key.clone(), self.value(if value.is_array() { key } else { name }, value))
+                    }
                 };
                 Value::Object(members.iter().map(veil).collect())
             }
@@ -80,7 +87,8 @@ impl SpecRedaction {
     }
 }
 
-/// Renders the fields `names` of `spec`, with secrets redacted. Skips fields that `spec` does not have.
+/// Renders the fields `names` of `spec`, with secrets redacted. Skips fields that `spec` does not
+/// have.
 pub fn shown(veil: SpecRedaction, spec: &Value, names: &[&str]) -> Markup {
     let text = |name: &str| match veil.value(name, &spec[name]) {
         Value::String(text) => text,
@@ -125,7 +133,8 @@ mod tests {
 
     #[test]
     fn passwords_in_urls_are_not_shown() {
-        let command = "git clone 'https://ann:hu@sh@git.test/a@b?x=1' && curl http://t0ken@h -o ftp://h/f";
+        let command =
+            "git clone 'https://ann:hu@sh@git.test/a@b?x=1' && curl http://t0ken@h -o ftp://h/f";
         let shown = "git clone 'https://…@git.test/a@b?x=1' && curl http://…@h -o ftp://h/f";
         assert_eq!(SpecRedaction::default().text(command), shown);
         assert_eq!(
@@ -133,7 +142,10 @@ mod tests {
             shown.replace("?x=1", "")
         );
         let notify = SpecRedaction { looks_only: false, notifies: true };
-        assert_eq!(notify.text("post https://hooks.test/T0/B0/hush now"), "post https://hooks.test/… now");
+        assert_eq!(
+            notify.text("post https://hooks.test/T0/B0/hush now"),
+            "post https://hooks.test/… now"
+        );
         let value = json!([{ "name": "LOTE_NOTIFY", "value": "https://hooks.test/hush" }]);
         assert_eq!(notify.value("environmentSettings", &value)[0]["value"], "https://hooks.test/…");
         assert!(matches!(notify.text("nothing://"), Cow::Owned(text) if text == "nothing://"));

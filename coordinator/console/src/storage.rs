@@ -34,9 +34,14 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Page {
         }
         container if address.get("blob").is_empty() => {
             let upload = upload(ask, container, address.get("below"));
-            Page::new(container, vec![("blobs", blobs(ask, address, container)), ("upload", upload)])
+            Page::new(
+                container,
+                vec![("blobs", blobs(ask, address, container)), ("upload", upload)],
+            )
         }
-        container => Page::new(address.get("blob"), vec![("blob", blob(ask, address, container).await)]),
+        container => {
+            Page::new(address.get("blob"), vec![("blob", blob(ask, address, container).await)])
+        }
     }
 }
 
@@ -46,8 +51,9 @@ fn next(address: &Address, next: Option<&String>) -> Markup {
 
 fn containers(ask: &PageRequest, address: &Address) -> Markup {
     let person = ask.visitor.caller.person.as_ref();
-    let may_read =
-        |one: &Container| person.is_none_or(|person| container_rights::allows(one, Right::Read, person));
+    let may_read = |one: &Container| {
+        person.is_none_or(|person| container_rights::allows(one, Right::Read, person))
+    };
     let table = ask.console.api.engine.read(|cluster| {
         let page = cluster.blobs().list_containers(ask.visitor.caller.account, "", address.get("after"), ROWS);
         html! {
@@ -78,8 +84,14 @@ fn blobs(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     let below = address.get("below");
     let after = address.get("after");
     let table = ask.console.api.engine.read(|cluster| {
-        let page =
-            cluster.blobs().list_blobs(ask.visitor.caller.account, container, below, Some("/"), after, ROWS);
+        let page = cluster.blobs().list_blobs(
+            ask.visitor.caller.account,
+            container,
+            below,
+            Some("/"),
+            after,
+            ROWS,
+        );
         page.ok().map(|page| {
             html! {
                 @if page.items.is_empty() { p { "Nothing here." } }
@@ -107,10 +119,9 @@ fn blobs(ask: &PageRequest, address: &Address, container: &str) -> Markup {
 async fn blob(ask: &PageRequest, address: &Address, container: &str) -> Markup {
     let name = address.get("blob");
     let account = ask.visitor.caller.account;
-    let length =
-        ask.console.api.engine.read(|cluster| {
-            cluster.blobs().blob(account, container, name).ok().map(|blob| blob.content.length)
-        });
+    let length = ask.console.api.engine.read(|cluster| {
+        cluster.blobs().blob(account, container, name).ok().map(|blob| blob.content.length)
+    });
     let place = ResultLocation::Container(container.to_owned());
     html! {
         h1 { a href=(link(&["storage"])) { "Storage" } " › " a href=(address.with(&[("blob", "")])) { (container) } }
@@ -183,8 +194,9 @@ fn kept(ask: &PageRequest, facts: &StorageStatus) -> Markup {
     .filter(|(count, _)| *count > 0)
     .map(|(count, what)| format!("{} {what}", counted(count, "piece")))
     .collect();
-    let checked =
-        |one: &CoordinatorStorage| Timestamp::parse(one.storage.as_ref()?.verification.finished.as_ref()?);
+    let checked = |one: &CoordinatorStorage| {
+        Timestamp::parse(one.storage.as_ref()?.verification.finished.as_ref()?)
+    };
     let deed = |what| FormAction { what, names: &[], asks: None };
     html! {
         h2 { "Copies" }

@@ -1,5 +1,5 @@
-//! Lists stuck tasks: running tasks that have written no output for a long time. For the longest-running tasks, the page asks the hosts
-//! when the logs last grew.
+//! Lists stuck tasks: running tasks that have written no output for a long time. For the
+//! longest-running tasks, the page asks the hosts when the logs last grew.
 
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
@@ -17,7 +17,8 @@ use std::ops::ControlFlow;
 const ASKED: usize = 200;
 const SHOWN: usize = 100;
 const MINUTE_MS: u64 = 60_000;
-/// The choices of how long a task must be silent to be listed: minutes and label. The first choice is the default.
+/// The choices of how long a task must be silent to be listed: minutes and label. The first choice
+/// is the default.
 const LIMITS: [(u64, &str); 3] = [(10, "10 minutes"), (60, "an hour"), (0, "any time")];
 
 struct Running {
@@ -63,7 +64,8 @@ async fn running(ask: &PageRequest) -> Vec<(Timestamp, TaskKey)> {
 
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let asked = address.get("for").parse().ok();
-    let limit = LIMITS.into_iter().find(|(minutes, _)| Some(*minutes) == asked).unwrap_or(LIMITS[0]);
+    let limit =
+        LIMITS.into_iter().find(|(minutes, _)| Some(*minutes) == asked).unwrap_or(LIMITS[0]);
     let now = (ask.console.api.clock)();
     let engine = &ask.console.api.engine;
     let running = running(ask).await;

@@ -1,7 +1,7 @@
 //! Turns the task inputs of a parameter sweep into the columns of a table.
 //!
-//! A task stores its parameters joined by spaces. The task's command shows which spaces belong to a value, and which option takes the
-//! value.
+//! A task stores its parameters joined by spaces. The task's command shows which spaces belong to a
+//! value, and which option takes the value.
 
 use super::words::natural_key;
 use lote_shared::typed::shell;
@@ -32,16 +32,21 @@ impl Input {
             let mut prefixes = arguments.iter().filter_map(|argument| argument.strip_suffix(value));
             prefixes.any(|prefix| prefix.is_empty() || prefix.ends_with(['=', '/']))
         };
-        // Treat the name as parameters only if all its words occur in the command. Otherwise it is a free-form title.
+        // Treat the name as parameters only if all its words occur in the command. Otherwise it is
+        // a free-form title.
         let is_sweep = words.len() <= WORDS_MAX
             && words.iter().all(|word| arguments.iter().any(|argument| argument.contains(word)));
         let mut parameters = Vec::new();
         let mut rest = if is_sweep { &words[..] } else { &[] };
         while !rest.is_empty() {
-            let length =
-                (2..=rest.len()).rev().find(|length| is_argument(&rest[..*length].join(" "))).unwrap_or(1);
-            parameters
-                .push(Parameter { value: rest[..length].join(" "), options: options(&arguments, rest[0]) });
+            let length = (2..=rest.len())
+                .rev()
+                .find(|length| is_argument(&rest[..*length].join(" ")))
+                .unwrap_or(1);
+            parameters.push(Parameter {
+                value: rest[..length].join(" "),
+                options: options(&arguments, rest[0]),
+            });
             rest = &rest[length..];
         }
         Input { text: text.to_owned(), parameters }
@@ -58,9 +63,12 @@ impl Input {
 
 /// Finds the options whose value begins with the word `value`, also inside the script of a shell.
 fn options(arguments: &[String], value: &str) -> Vec<String> {
-    let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.split([' ', ';', '\n'])).collect();
-    let apart =
-        words.windows(2).filter(|pair| pair[1] == value).filter_map(|pair| pair[0].strip_prefix("--"));
+    let words: Vec<&str> =
+        arguments.iter().flat_map(|argument| argument.split([' ', ';', '\n'])).collect();
+    let apart = words
+        .windows(2)
+        .filter(|pair| pair[1] == value)
+        .filter_map(|pair| pair[0].strip_prefix("--"));
     let joined = words.iter().filter_map(|word| word.strip_suffix(value)?.strip_suffix('='));
     let is_name = |name: &&str| {
         (1..=OPTION_BYTES_MAX).contains(&name.len())
@@ -75,7 +83,8 @@ fn options(arguments: &[String], value: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the number and heading of each column: one per parameter if all inputs have equally many, or else one for the whole input.
+/// Returns the number and heading of each column: one per parameter if all inputs have equally
+/// many, or else one for the whole input.
 pub fn columns(inputs: &[&Input]) -> Vec<(usize, String)> {
     let Some(first) = inputs.first() else { return Vec::new() };
     let count = first.parameters.len();
@@ -83,10 +92,15 @@ pub fn columns(inputs: &[&Input]) -> Vec<(usize, String)> {
         return vec![(0, "Input".to_owned())];
     }
     let column = |index: usize| {
-        let is_common =
-            |option: &&String| inputs.iter().all(|input| input.parameters[index].options.contains(option));
-        let common: Vec<&String> = first.parameters[index].options.iter().filter(is_common).collect();
-        (index + 1, if let [option] = common[..] { option.clone() } else { format!("Input {}", index + 1) })
+        let is_common = |option: &&String| {
+            inputs.iter().all(|input| input.parameters[index].options.contains(option))
+        };
+        let common: Vec<&String> =
+            first.parameters[index].options.iter().filter(is_common).collect();
+        (
+            index + 1,
+            if let [option] = common[..] { option.clone() } else { format!("Input {}", index + 1) },
+        )
     };
     (0..count).map(column).collect()
 }
@@ -111,14 +125,18 @@ mod tests {
 
     /// Returns the headings with the cells of the first task.
     fn table(tasks: &[(&str, &str)]) -> String {
-        let inputs: Vec<Input> = tasks.iter().map(|(text, command)| Input::new(text, command)).collect();
+        let inputs: Vec<Input> =
+            tasks.iter().map(|(text, command)| Input::new(text, command)).collect();
         let cell = |(column, heading)| format!("{heading}: {}", inputs[0].cell(column));
         columns(&Vec::from_iter(&inputs)).into_iter().map(cell).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn parameters_are_named_by_their_options() {
-        assert_eq!(table(&[("1 1", "x --lr 1 seed=1"), ("1 2", "x --lr 1 seed=2")]), "lr: 1, seed: 1");
+        assert_eq!(
+            table(&[("1 1", "x --lr 1 seed=1"), ("1 2", "x --lr 1 seed=2")]),
+            "lr: 1, seed: 1"
+        );
         assert_eq!(table(&[("1 1", "x --lr 1 seed=1")]), "Input 1: 1, Input 2: 1");
         assert_eq!(table(&[("a b 2", "x 'a b' --n=2")]), "Input 1: a b, n: 2");
         assert_eq!(table(&[("my cat.jpg", "x 'in/my cat.jpg'")]), "Input: my cat.jpg");

@@ -47,7 +47,10 @@ fn text(value: &Value) -> &str {
 
 pub async fn page(ask: &PageRequest, address: &Address, job: &str, task: &str) -> Option<Page> {
     if let Err(why) = ask.check(Right::Read, job) {
-        return Some(Page::new(task, vec![("closed", html! { h1 { (task) } p.note { (why.detail) } })]));
+        return Some(Page::new(
+            task,
+            vec![("closed", html! { h1 { (task) } p.note { (why.detail) } })],
+        ));
     }
     let account = ask.visitor.caller.account;
     let facts = whole_task(&ask.console.watch, &ask.visitor.caller, job, task).await.ok()??;
@@ -140,7 +143,8 @@ pub fn elsewhere(to: Option<OutputTo>) -> Markup {
 /// Renders the current resource use of a running task.
 pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
     let Some(hosts) = ask.part::<HostFiles>() else { return html! {} };
-    let machines = measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;
+    let machines =
+        measured::of_task(&ask.console.api.engine, &hosts, ask.visitor.caller.account, task).await;
     let lines: Vec<String> = machines.iter().flatten().flat_map(MachineUse::lines).collect();
     html! {
         @if !lines.is_empty() {
@@ -151,8 +155,9 @@ pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
 }
 
 fn attempts(attempts: &[AttemptDetails]) -> Markup {
-    let moment =
-        |at: &Option<String>| at.as_deref().and_then(lote_shared::model::Timestamp::parse).map(words::moment);
+    let moment = |at: &Option<String>| {
+        at.as_deref().and_then(lote_shared::model::Timestamp::parse).map(words::moment)
+    };
     html! {
         h2 { "Attempts" }
         @if attempts.is_empty() { p { "None yet." } }

@@ -1,6 +1,8 @@
-//! The timeline page: a row for each machine with its running tasks and its reservation, and the jobs that wait.
+//! The timeline page: a row for each machine with its running tasks and its reservation, and the
+//! jobs that wait.
 //!
-//! All future times come from the planner's [`Forecast`]. This file copies the rows from the state, and [`draw`] renders them.
+//! All future times come from the planner's [`Forecast`]. This file copies the rows from the state,
+//! and [`draw`] renders them.
 
 mod draw;
 
@@ -51,7 +53,9 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
     let (job, pool) = match address.get("job") {
         "" => None,
         id => Some(engine.read(|cluster| {
-            cluster.job_by_id(account, &JobId::new(id).ok()?).map(|job| (job.key, job.spec.pool.clone()))
+            cluster
+                .job_by_id(account, &JobId::new(id).ok()?)
+                .map(|job| (job.key, job.spec.pool.clone()))
         })?),
     }
     .unzip();
@@ -61,14 +65,18 @@ pub async fn page(ask: &PageRequest, address: &Address) -> Option<Page> {
         forecast.reservations().iter().flat_map(|reservation| &reservation.hosts).collect();
     let has_pages = machines.len() > ROWS_MAX;
     machines.sort_by_cached_key(|machine| {
-        (has_pages && !machine.hosts.iter().any(|host| reserved.contains(host)), natural_key(&machine.name))
+        (
+            has_pages && !machine.hosts.iter().any(|host| reserved.contains(host)),
+            natural_key(&machine.name),
+        )
     });
 
     let from = address.get("after").parse().unwrap_or(0).min(machines.len().saturating_sub(1));
     let mut rows = Vec::new();
     let mut blocks = 0;
     for machine in machines.iter().skip(from).take(ROWS_MAX) {
-        let row = engine.read(|cluster| Reader { cluster, account, now: outlook.now }.row(machine, forecast));
+        let row = engine
+            .read(|cluster| Reader { cluster, account, now: outlook.now }.row(machine, forecast));
         blocks += row.running.len();
         rows.push(row);
         if blocks >= BLOCKS_MAX {
@@ -140,7 +148,8 @@ impl Reader<'_> {
             let amounts = [work.amount.millicores, work.amount.gpus * 1_000];
             by_job.entry(task.job).or_default().push(Bar { from, until, is_estimate, amounts });
         }
-        let states = machine.hosts.iter().filter_map(|host| Some(host_state(cluster, cluster.host(*host)?)));
+        let states =
+            machine.hosts.iter().filter_map(|host| Some(host_state(cluster, cluster.host(*host)?)));
         let states: Vec<MemberState> = states.collect();
         let mut drains = machine.hosts.iter().filter_map(|host| cluster.planned_drain(*host));
         Row {
@@ -178,12 +187,14 @@ impl Reader<'_> {
         Some(Reserved { holder: self.holder(reservation.job), bar })
     }
 
-    /// Returns a job's id and user for display. Both are hidden if the job belongs to another account.
+    /// Returns a job's id and user for display. Both are hidden if the job belongs to another
+    /// account.
     fn holder(&self, job: JobKey) -> Holder {
         match self.cluster.job(job).filter(|job| job.account == self.account) {
-            Some(record) => {
-                Holder { job: Some(record.id.to_string()), owner: self.cluster.owner(job).map(str::to_owned) }
-            }
+            Some(record) => Holder {
+                job: Some(record.id.to_string()),
+                owner: self.cluster.owner(job).map(str::to_owned),
+            },
             None => Holder { job: None, owner: None },
         }
     }

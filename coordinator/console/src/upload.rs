@@ -59,8 +59,7 @@ pub async fn take(
     };
     match stored {
         Ok(()) => guarded(HttpResponse::Ok()).json(json!({ "said": format!("{name} is stored.") })),
-        Err(why) => {
-            guarded(HttpResponse::Conflict()).json(json!({ "said": format!("{name} was not stored: {why}") }))
-        }
+        Err(why) => guarded(HttpResponse::Conflict())
+            .json(json!({ "said": format!("{name} was not stored: {why}") })),
     }
 }

@@ -35,14 +35,17 @@ impl Span {
 /// Counts the busy slots, and all slots of the nodes that accept tasks.
 async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
     let engine = &ask.console.api.engine;
-    let pools: Vec<_> = engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
+    let pools: Vec<_> =
+        engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect());
     let mut busy = 0;
     let mut all = 0;
     let looking = nodes::each(ask, pools, |cluster, node| {
         if matches!(node.state, NodeState::Idle | NodeState::Running) {
             // In a pool of machines, a slot is a core, so count the cores that tasks have claimed.
-            let machine = cluster.machine_of(node.host).filter(|_| cluster.is_of_machines(node.pool));
-            let claimed = machine.map_or(0, |(has, free)| has.minus(&free).cores).min(node.slots.into());
+            let machine =
+                cluster.machine_of(node.host).filter(|_| cluster.is_of_machines(node.pool));
+            let claimed =
+                machine.map_or(0, |(has, free)| has.minus(&free).cores).min(node.slots.into());
             busy += u64::from(cluster.node_load(node.key).slots().max(claimed));
             all += u64::from(node.slots);
         }
@@ -54,7 +57,8 @@ async fn slots(ask: &PageRequest, account: AccountId) -> (u64, u64) {
 pub async fn page(ask: &PageRequest, address: &Address) -> Page {
     let wanted = address.get("over");
     let now = (ask.console.api.clock)();
-    let span = Span::ALL.iter().find(|(_, name, _)| *name == wanted).map_or(Span::Day, |(span, ..)| *span);
+    let span =
+        Span::ALL.iter().find(|(_, name, _)| *name == wanted).map_or(Span::Day, |(span, ..)| *span);
     let of = if address.get("of") == "gpus" { Of::Gpus } else { Of::Cores };
     let account = ask.visitor.caller.account;
     let (busy, all) = slots(ask, account).await;

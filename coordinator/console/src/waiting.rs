@@ -17,11 +17,13 @@ use maud::{Markup, html};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The table shows up to this many of the newest jobs, plus up to this many of the visitor's own jobs.
+/// The table shows up to this many of the newest jobs, plus up to this many of the visitor's own
+/// jobs.
 const SHOWN: usize = 20;
 const LOOKED_AT: usize = 10_000;
 
-/// The planner's forecast for one page. Planning reads every machine, so all rows of the page share the forecast.
+/// The planner's forecast for one page. Planning reads every machine, so all rows of the page share
+/// the forecast.
 pub struct Outlook<'a> {
     ask: &'a PageRequest,
     pub now: Timestamp,
@@ -38,7 +40,8 @@ impl<'a> Outlook<'a> {
         self.forecast.get_or_init(|| Forecast::of(cluster, self.now))
     }
 
-    /// Returns why a run waits. The result is cached per page, because finding the reason may scan all nodes of a pool.
+    /// Returns why a run waits. The result is cached per page, because finding the reason may scan
+    /// all nodes of a pool.
     fn reason(&self, cluster: &Cluster, run: JobKey) -> Option<WaitReason> {
         let find = || cluster.waiting(run).next().map(|first| first.reason);
         self.reasons.borrow_mut().entry(run).or_insert_with(find).clone()
@@ -94,7 +97,8 @@ impl<'a> Outlook<'a> {
         }
     }
 
-    /// Renders the table of waiting jobs. It always includes `also` and the jobs that have reservations.
+    /// Renders the table of waiting jobs. It always includes `also` and the jobs that have
+    /// reservations.
     pub async fn table(&self, also: Option<JobKey>) -> Markup {
         let engine = &self.ask.console.api.engine;
         let caller = &self.ask.visitor.caller;
@@ -117,11 +121,13 @@ impl<'a> Outlook<'a> {
                 positions.get(job).map_or(u64::MAX, |position| position.place),
             )
         });
-        // Explaining why a job waits may scan all nodes of its pool, so lock the state separately for each job.
+        // Explaining why a job waits may scan all nodes of its pool, so lock the state separately
+        // for each job.
         let row = |key: &JobKey| {
             engine.read(|cluster| {
-                let job =
-                    cluster.job(*key).filter(|job| job.account == caller.account && waits(cluster, job))?;
+                let job = cluster
+                    .job(*key)
+                    .filter(|job| job.account == caller.account && waits(cluster, job))?;
                 Some(self.row(cluster, job, positions.get(key)))
             })
         };

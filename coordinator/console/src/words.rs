@@ -9,7 +9,8 @@ use maud::{Markup, html};
 
 /// The label of the button that retries tasks without confirmation.
 pub const RETRY: &str = "Retry";
-/// The label of the button that retries a running task. Three dots mean that a button asks for confirmation.
+/// The label of the button that retries a running task. Three dots mean that a button asks for
+/// confirmation.
 pub const RETRY_RUNNING: &str = "Retry …";
 pub const ASKS_RETRY: &str = "Cancel this attempt, and run the task again?";
 pub const CANCEL: &str = "Cancel …";
@@ -59,7 +60,8 @@ pub fn maybe_moment(at: Option<Timestamp>) -> Markup {
     at.map_or_else(|| html! {}, moment)
 }
 
-/// Renders one of the cluster's sentences: names in backticks as code, and times in the reader's zone.
+/// Renders one of the cluster's sentences: names in backticks as code, and times in the reader's
+/// zone.
 pub fn sentence(text: &str) -> Markup {
     html! {
         @for (place, part) in wording::sentence(text).split('`').enumerate() {
@@ -76,7 +78,8 @@ pub fn sentence(text: &str) -> Markup {
 /// Splits off the time at the end of a text.
 fn split_time(text: &str) -> Option<(&str, Timestamp)> {
     let text = text.strip_suffix(" UTC")?;
-    let (before, time) = text.split_at_checked(text.len().checked_sub("2026-03-01 14:20".len())?)?;
+    let (before, time) =
+        text.split_at_checked(text.len().checked_sub("2026-03-01 14:20".len())?)?;
     Some((before, Timestamp::parse(&format!("{}:00Z", time.replace(' ', "T")))?))
 }
 
@@ -145,12 +148,13 @@ impl Kind {
 
     pub fn of(task: &TaskRecord) -> Kind {
         // A task that hit its time limit has the same failure code, so compare the whole failure.
-        let is_ended = task
-            .failure
-            .as_deref()
-            .is_some_and(|failure| failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user());
+        let is_ended = task.failure.as_deref().is_some_and(|failure| {
+            failure.code == "TaskEnded" && *failure == FailureInfo::ended_by_user()
+        });
         match (task.place, task.state()) {
-            (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_ended => Kind::Cancelled,
+            (TaskPlace::Completed { result: TaskResult::Failure }, _) if is_ended => {
+                Kind::Cancelled
+            }
             (TaskPlace::Completed { result: TaskResult::Failure }, _) => Kind::Failed,
             (_, TaskState::Completed) => Kind::Done,
             (_, TaskState::Running | TaskState::Preparing) => Kind::Running,
@@ -252,6 +256,9 @@ mod tests {
         let counts = TaskCounts { succeeded: 9_999, failed: 1, ..TaskCounts::default() };
         assert_eq!(said(&counts, Sense::default()), "9\u{202f}999 done, 1 failed");
         let skipped = TaskCounts { active: 7, failed: 1, ..TaskCounts::default() };
-        assert_eq!(said(&skipped, Sense { is_over: true, are_cancelled: true }), "1 cancelled, 7 never ran");
+        assert_eq!(
+            said(&skipped, Sense { is_over: true, are_cancelled: true }),
+            "1 cancelled, 7 never ran"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Checks that every request of `cargo xtask bench lock` is answered. With `LOTE_SLOW=1`, the coordinator holds a million tasks.
+//! Checks that every request of `cargo xtask bench lock` is answered. With `LOTE_SLOW=1`, the
+//! coordinator holds a million tasks.
 
 #[path = "../examples/lock.rs"]
 #[allow(dead_code, reason = "it is a program as well")]

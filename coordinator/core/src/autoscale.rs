@@ -1,10 +1,13 @@
-//! Parses and evaluates autoscale formulas (`autoScaleFormula`), which compute a pool's target number of nodes.
+//! Parses and evaluates autoscale formulas (`autoScaleFormula`), which compute a pool's target
+//! number of nodes.
 //!
-//! Evaluation is pure: a run depends only on the formula, the time, the pool's targets, its samples and a seed. The state machine and the
-//! pool scaler take the samples, decide when a run is due, and apply its result.
+//! Evaluation is pure: a run depends only on the formula, the time, the pool's targets, its samples
+//! and a seed. The state machine and the pool scaler take the samples, decide when a run is due,
+//! and apply its result.
 //!
-//! [`Formula::parse`] checks the grammar, [`Formula::check`] checks that a formula may be set on a pool, and [`Formula::evaluate`] runs it.
-//! Formulas are untrusted input, so their length, nesting depth and amount of work are limited.
+//! [`Formula::parse`] checks the grammar, [`Formula::check`] checks that a formula may be set on a
+//! pool, and [`Formula::evaluate`] runs it. Formulas are untrusted input, so their length, nesting
+//! depth and amount of work are limited.
 
 mod functions;
 mod lexer;
@@ -104,7 +107,8 @@ pub struct Inputs<'a> {
 pub struct Run {
     pub targets: Targets,
     pub option: DeallocationOption,
-    /// The assigned targets and user-defined variables as text, such as `$TargetDedicatedNodes=3;…`.
+    /// The assigned targets and user-defined variables as text, such as
+    /// `$TargetDedicatedNodes=3;…`.
     pub results: String,
     pub error: Option<RunError>,
 }
@@ -137,7 +141,9 @@ impl RunErrorCode {
             RunErrorCode::InsufficientSampleData => {
                 "Autoscale evaluation failed due to insufficient sample data"
             }
-            RunErrorCode::FormulaEvaluation => "Autoscale evaluation failed: the formula cannot be evaluated",
+            RunErrorCode::FormulaEvaluation => {
+                "Autoscale evaluation failed: the formula cannot be evaluated"
+            }
         }
     }
 }
@@ -162,8 +168,9 @@ impl Formula {
         self.statements.is_empty()
     }
 
-    /// Rejects statements that assign nothing, and calls to unknown functions or with the wrong number of arguments. A pool's formula must
-    /// pass this check; a formula that is only evaluated as a trial need not.
+    /// Rejects statements that assign nothing, and calls to unknown functions or with the wrong
+    /// number of arguments. A pool's formula must pass this check; a formula that is only evaluated
+    /// as a trial need not.
     pub fn check(&self) -> Result<(), SyntaxError> {
         self.statements.iter().try_for_each(Statement::check)
     }

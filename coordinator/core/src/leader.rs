@@ -1,4 +1,5 @@
-//! The leader's decisions, apart from the placement of tasks ([`crate::scheduling`]). Events and the time go in, effects come out.
+//! The leader's decisions, apart from the placement of tasks ([`crate::scheduling`]). Events and
+//! the time go in, effects come out.
 //!
 //! * [`Hosts`]: sessions, leases, messages to hosts, and the allocation of nodes.
 //! * [`handshake`]: the steps from a host's `Hello` to its `Welcome`.
@@ -8,8 +9,8 @@
 //! * [`due`]: deadlines, retries, and the steps of long operations.
 //! * [`scaling`]: when pools are sampled and their formulas evaluated.
 //!
-//! Nothing here is stored: the next leader rebuilds it from the replicated state. The actors of `lote_coordinator::pools` carry the effects
-//! out, and the simulator drives the same code.
+//! Nothing here is stored: the next leader rebuilds it from the replicated state. The actors of
+//! `lote_coordinator::pools` carry the effects out, and the simulator drives the same code.
 
 pub mod due;
 mod group;

@@ -1,17 +1,23 @@
-//! Scheduling: which task runs on which node, and which node on which host. No I/O; the actors of `lote_coordinator::pools` drive it.
+//! Scheduling: which task runs on which node, and which node on which host. No I/O; the actors of
+//! `lote_coordinator::pools` drive it.
 //!
 //! * [`Dispatcher`], one per pool: assigns ready tasks, in chunks, to the slots that nodes ask for.
-//! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and reserves machines for those that wait.
-//!   [`Forecast`] is its plan as users see it; [`replay`] runs it on a job log.
-//! * `order`: which job is served next; `victims`: which running tasks give way. The planner and the dispatchers share both.
-//! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends resizes.
+//! * `planner`: tells the dispatchers where tasks that claim cores, memory or GPUs start, and
+//!   reserves machines for those that wait. [`Forecast`] is its plan as users see it; [`replay`]
+//!   runs it on a job log.
+//! * `order`: which job is served next; `victims`: which running tasks give way. The planner and
+//!   the dispatchers share both.
+//! * [`Allocator`]: grants and revokes nodes according to pool targets and host capacity, and ends
+//!   resizes.
 //! * [`catalogue`]: the host resources that each vmSize needs.
-//! * [`near`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]: passes that ranking to a dispatcher.
+//! * [`near`]: ranks nodes by how much of a task's input their hosts hold; [`locality`]: passes
+//!   that ranking to a dispatcher.
 //! * [`GangMember`]: builds each node's spec for a multi-node task.
 //! * [`LaunchBatch`]: builds the message that sends a host its assigned attempts.
 //!
-//! The dispatcher and the allocator only read the replicated state and propose commands; a decision counts once the state accepts it. So
-//! they can be dropped and rebuilt at any time: they keep only unanswered proposals and data that can be collected again.
+//! The dispatcher and the allocator only read the replicated state and propose commands; a decision
+//! counts once the state accepts it. So they can be dropped and rebuilt at any time: they keep only
+//! unanswered proposals and data that can be collected again.
 
 mod allocator;
 mod dispatcher;

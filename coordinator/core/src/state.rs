@@ -1,16 +1,18 @@
 //! The replicated state machine.
 //!
-//! [`Cluster`] takes committed [`Command`]s with the leader's time and answers with a [`Reply`], the store rows
-//! that changed, and [`Event`]s for the surrounding I/O code. It never reads a clock, draws a random number, does I/O or follows
-//! hash order, so every replica that applies the same log holds the same state.
+//! [`Cluster`] takes committed [`Command`]s with the leader's time and answers with a [`Reply`],
+//! the store rows that changed, and [`Event`]s for the surrounding I/O code. It never reads a
+//! clock, draws a random number, does I/O or follows hash order, so every replica that applies the
+//! same log holds the same state.
 //!
-//! All data that commands read is in memory, in `records`. Data that only the API or a node needs (command lines, files,
-//! environments) is *cold*: written to the store as given and never looked at here.
-//! After a restart [`Cluster::load`] rebuilds memory from the other (*hot*) rows.
+//! All data that commands read is in memory, in `records`. Data that only the API or a node needs
+//! (command lines, files, environments) is *cold*: written to the store as given and never looked
+//! at here. After a restart [`Cluster::load`] rebuilds memory from the other (*hot*) rows.
 //!
-//! Where to read next: [`Cluster::apply`] for the order of processing, `runs` for the core (which node may run which task, and how an
-//! attempt's end is handled), `cursors` for multi-command operations, `index` for the indexes beside the records, `query` for the
-//! read-only queries, [`invariants`] for the conditions that always hold.
+//! Where to read next: [`Cluster::apply`] for the order of processing, `runs` for the core (which
+//! node may run which task, and how an attempt's end is handled), `cursors` for multi-command
+//! operations, `index` for the indexes beside the records, `query` for the read-only queries,
+//! [`invariants`] for the conditions that always hold.
 
 mod accounts;
 mod backups;

@@ -6,10 +6,10 @@
 //!                                                 requests/: body → domain type → Action → engine
 //!                                    lookup, views, answers/: state → copies → JSON
 //! ```
-//! One handler takes every path, because the signature covers the raw path and file paths carry encoded slashes; the
-//! table of operations does the routing. Nothing is kept here: all state is the engine's. A request that was
-//! acknowledged survives whatever the cluster survives; one that was not may have been applied all the same, and
-//! every write can be repeated safely.
+//! One handler takes every path, because the signature covers the raw path and file paths carry
+//! encoded slashes; the table of operations does the routing. Nothing is kept here: all state is
+//! the engine's. A request that was acknowledged survives whatever the cluster survives; one that
+//! was not may have been applied all the same, and every write can be repeated safely.
 
 pub mod access;
 pub mod answers;
@@ -56,12 +56,14 @@ use std::time::Duration;
 
 /// Largest request body, in bytes (`batch-wire.md` §13).
 pub const BODY_MAX: usize = 1024 * 1024;
-/// Maximum bytes of a refused request's body that are still read, so that the client gets the response and not a broken connection.
+/// Maximum bytes of a refused request's body that are still read, so that the client gets the
+/// response and not a broken connection.
 const DRAIN_MAX: usize = 16 * 1024 * 1024;
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 /// Time limit for receiving a body of up to [`BODY_MAX`] bytes.
 const BODY_WAIT: Duration = Duration::from_secs(60);
-/// Time limit for handling a request, in seconds (`batch-wire.md` §8: the default and the cap of `timeout`).
+/// Time limit for handling a request, in seconds (`batch-wire.md` §8: the default and the cap of
+/// `timeout`).
 const ANSWER_WAIT_S: u64 = 30;
 
 /// Shared state of the Azure Batch API; cheap to clone.
@@ -70,11 +72,13 @@ pub struct BatchApi {
     pub engine: Engine,
     pub files: Arc<dyn NodeFiles>,
     pub metrics: Arc<Metrics>,
-    /// Wall-clock time, for the age of signatures and the times in errors; never for anything that is stored.
+    /// Wall-clock time, for the age of signatures and the times in errors; never for anything that
+    /// is stored.
     pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// Whether this is a single-machine cluster (`lote up`), which no other machine can join.
     pub is_alone: bool,
-    /// The domain under which accounts have their own host names, as configured in [`Front`](crate::join::Front).
+    /// The domain under which accounts have their own host names, as configured in
+    /// [`Front`](crate::join::Front).
     pub domain: Option<String>,
 }
 
@@ -87,16 +91,28 @@ impl std::fmt::Debug for BatchApi {
 impl BatchApi {
     /// Creates the interface with the system's clock.
     pub fn new(engine: Engine, files: Arc<dyn NodeFiles>, metrics: Arc<Metrics>) -> BatchApi {
-        BatchApi { engine, files, metrics, clock: Arc::new(clock::wall), is_alone: false, domain: None }
+        BatchApi {
+            engine,
+            files,
+            metrics,
+            clock: Arc::new(clock::wall),
+            is_alone: false,
+            domain: None,
+        }
     }
 }
 
-/// Registers the Azure Batch API as the default service, for every path that no other route matches.
+/// Registers the Azure Batch API as the default service, for every path that no other route
+/// matches.
 pub fn service(config: &mut web::ServiceConfig, state: BatchApi) {
     config.app_data(web::Data::new(state)).default_service(web::to(handle));
 }
 
-async fn handle(request: HttpRequest, payload: web::Payload, api: web::Data<BatchApi>) -> HttpResponse {
+async fn handle(
+    request: HttpRequest,
+    payload: web::Payload,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let began = clock::monotonic();
     let mut payload = payload.into_inner();
     let base = base(&request);
@@ -110,7 +126,11 @@ async fn handle(request: HttpRequest, payload: web::Payload, api: web::Data<Batc
         Ok(answer) => stamp.answer(answer),
         Err(error) => stamp.refuse(&error),
     };
-    api.metrics.answered(operation, response.status().as_u16(), clock::monotonic().saturating_sub(began));
+    api.metrics.answered(
+        operation,
+        response.status().as_u16(),
+        clock::monotonic().saturating_sub(began),
+    );
     response
 }
 
@@ -166,7 +186,8 @@ pub struct Caller {
     /// The account's name as written.
     pub name: String,
     pub rights: Rights,
-    /// The operating-system user who owns the token; `None` for an account key or a token created with a key.
+    /// The operating-system user who owns the token; `None` for an account key or a token created
+    /// with a key.
     pub person: Option<Owner>,
     /// Whether the caller has an account key, or a token derived from one for the key's holder.
     pub holds_key: bool,
@@ -174,15 +195,16 @@ pub struct Caller {
     pub agent: Agent,
 }
 
-/// Authenticates a request. Catches up with the leader before it refuses a token: a coordinator that lags, e.g. on a new disk, does not
-/// know every valid token yet.
+/// Authenticates a request. Catches up with the leader before it refuses a token: a coordinator
+/// that lags, e.g. on a new disk, does not know every valid token yet.
 pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Caller, Error> {
     match authenticate(request, api, (api.clock)()) {
         Err(_) if auth::bearer(&signed_parts(request)).is_some() => {
             api.engine.linearize().await?;
             authenticate(request, api, (api.clock)())
         }
-        // Record the user's id now if it is unknown: tokens issued before cluster version 11 did not record it.
+        // Record the user's id now if it is unknown: tokens issued before cluster version 11 did
+        // not record it.
         Ok(Caller { rights: Rights::Person(user), .. })
             if api.engine.read(|cluster| cluster.is_newcomer(&user)) =>
         {
@@ -195,7 +217,8 @@ pub(crate) async fn caller(request: &HttpRequest, api: &BatchApi) -> Result<Call
     }
 }
 
-/// Runs a Batch operation on behalf of another API, such as the management API, which has already made its own checks.
+/// Runs a Batch operation on behalf of another API, such as the management API, which has already
+/// made its own checks.
 pub async fn perform(
     request: &HttpRequest,
     api: &BatchApi,
@@ -226,9 +249,9 @@ pub async fn perform(
         .map_err(|_| Error::new(Code::ServerBusy).because("The request was not done in time."))?
 }
 
-/// Restricts a task's token: it allows every operation on the task's own job, its tasks and their files, and nothing else
-/// (`jobs-and-tasks.md` §9). Tasks added with the token may use the account's containers and packages by name, like any other
-/// task.
+/// Restricts a task's token: it allows every operation on the task's own job, its tasks and their
+/// files, and nothing else (`jobs-and-tasks.md` §9). Tasks added with the token may use the
+/// account's containers and packages by name, like any other task.
 fn check_own_job(
     api: &BatchApi,
     account: AccountId,
@@ -242,7 +265,11 @@ fn check_own_job(
         api.engine.read(|cluster| cluster.job_by_id(account, &id).is_some_and(|job| job.key == own))
     });
     let detail = "The token of a task is good for operations on the task's own job only.";
-    if is_own { Ok(()) } else { Err(Error::new(Code::InsufficientAccountPermissions).because(detail)) }
+    if is_own {
+        Ok(())
+    } else {
+        Err(Error::new(Code::InsufficientAccountPermissions).because(detail))
+    }
 }
 
 fn signed_parts(request: &HttpRequest) -> auth::Request<'_> {
@@ -257,7 +284,9 @@ fn signed_parts(request: &HttpRequest) -> auth::Request<'_> {
 fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result<Caller, Error> {
     let signed = signed_parts(request);
     let refused = |error: auth::Error| match error {
-        auth::Error::Malformed(reason) => Error::new(Code::InvalidAuthenticationInfo).with("Reason", reason),
+        auth::Error::Malformed(reason) => {
+            Error::new(Code::InvalidAuthenticationInfo).with("Reason", reason)
+        }
         auth::Error::Failed(detail) => {
             Error::new(Code::AuthenticationFailed).with("AuthenticationErrorDetail", detail)
         }
@@ -286,7 +315,8 @@ fn authenticate(request: &HttpRequest, api: &BatchApi, now: Timestamp) -> Result
     })
 }
 
-/// Finds a request's operation. Also returns its path parameters and the path prefix, which may be the account name (`batch-wire.md` §2).
+/// Finds a request's operation. Also returns its path parameters and the path prefix, which may be
+/// the account name (`batch-wire.md` §2).
 fn route<'p>(
     method: &str,
     path: &'p str,
@@ -311,7 +341,8 @@ fn route<'p>(
     }
 }
 
-/// The scheme, host and port that the client used. An invalid host is never echoed; `localhost` replaces it.
+/// The scheme, host and port that the client used. An invalid host is never echoed; `localhost`
+/// replaces it.
 pub fn base(request: &HttpRequest) -> String {
     let scheme = if is_secure(request) { "https" } else { "http" };
     let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
@@ -323,7 +354,10 @@ pub fn base(request: &HttpRequest) -> String {
     format!("{scheme}://{}", host.filter(good).unwrap_or("localhost"))
 }
 
-pub(crate) async fn read_body(request: &HttpRequest, payload: &mut dev::Payload) -> Result<Bytes, Error> {
+pub(crate) async fn read_body(
+    request: &HttpRequest,
+    payload: &mut dev::Payload,
+) -> Result<Bytes, Error> {
     let late = |_| Error::new(Code::ServerBusy).because("The body did not come in time.");
     tokio::time::timeout(BODY_WAIT, whole_body(request, payload)).await.map_err(late)?
 }

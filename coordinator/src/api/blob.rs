@@ -6,13 +6,15 @@
 //!                                                                                 └─ records: engine
 //! ```
 //!
-//! This module owns no state. A write is acknowledged when its chunks are on stable storage (on two coordinators, if the cluster has two)
-//! and its action is committed. An aborted request leaves unreferenced chunks for garbage collection. Bodies are streamed both ways: an
-//! upload holds about three chunks in memory, a download one. All uploads together hold at most [`ROOM_MIB`]; a further upload waits, and
-//! has to be retried if the wait times out.
+//! This module owns no state. A write is acknowledged when its chunks are on stable storage (on two
+//! coordinators, if the cluster has two) and its action is committed. An aborted request leaves
+//! unreferenced chunks for garbage collection. Bodies are streamed both ways: an upload holds about
+//! three chunks in memory, a download one. All uploads together hold at most [`ROOM_MIB`]; a
+//! further upload waits, and has to be retried if the wait times out.
 //!
-//! These features return 501 `NotImplemented`: page blobs, snapshots and versions, queries, statistics, customer-provided keys. Encryption
-//! scopes of writes are ignored. Tiers and service properties are stored but have no effect.
+//! These features return 501 `NotImplemented`: page blobs, snapshots and versions, queries,
+//! statistics, customer-provided keys. Encryption scopes of writes are ignored. Tiers and service
+//! properties are stored but have no effect.
 
 mod append;
 mod batch;
@@ -84,7 +86,8 @@ impl BlobApi {
         }
     }
 
-    /// The stored access policy of this name ([`crate::auth::blob::named_policy`]), if the container has it.
+    /// The stored access policy of this name ([`crate::auth::blob::named_policy`]), if the
+    /// container has it.
     pub async fn policy(
         &self,
         account: AccountId,
@@ -97,14 +100,20 @@ impl BlobApi {
         let find = |blobs: &Blobs| {
             let container = blobs.container(account, container).ok()?;
             if container.owner().is_some_and(|owner| people::policy_of(&owner) == name) {
-                return Some(AccessPolicy { id: name.clone(), start: None, expiry: None, permissions: None });
+                return Some(AccessPolicy {
+                    id: name.clone(),
+                    start: None,
+                    expiry: None,
+                    permissions: None,
+                });
             }
             container.policies.iter().find(|policy| policy.id == name).cloned()
         };
         Ok(self.storage.backend.read(find).flatten())
     }
 
-    /// Creates or replaces a blob. The caller must have checked the right to do so. The error is a message for the user.
+    /// Creates or replaces a blob. The caller must have checked the right to do so. The error is a
+    /// message for the user.
     pub async fn put_file(
         &self,
         to: (AccountId, &str, &str),
@@ -155,7 +164,8 @@ impl BlobApi {
     ) -> Result<(), String> {
         if !address::is_container_name(name) {
             return Err(format!(
-                "`{name}` is no name of a container: 3 to 63 small letters, digits and single hyphens"
+                "`{name}` is no name of a container: 3 to 63 small letters, digits and single \
+                 hyphens"
             ));
         }
         if owner.is_some() {
@@ -163,7 +173,12 @@ impl BlobApi {
         }
         let metadata = owners::own(Vec::new(), owner);
         let action = BlobAction::ContainerCreate { name: name.to_owned(), metadata };
-        let reply = self.storage.backend.propose(account, action).await.map_err(|error| error.to_string())?;
+        let reply = self
+            .storage
+            .backend
+            .propose(account, action)
+            .await
+            .map_err(|error| error.to_string())?;
         reply.map(|_| ()).map_err(|refusal| Error::from(refusal).code.sentence().to_owned())
     }
 }
@@ -184,7 +199,8 @@ async fn handle(request: HttpRequest, payload: Payload, api: Data<BlobApi>) -> H
     match result {
         Ok(response) => common.finish(response),
         Err(error) => {
-            // Drain the body, or a client that is still sending would see a broken connection instead of the response.
+            // Drain the body, or a client that is still sending would see a broken connection
+            // instead of the response.
             body.drain().await;
             common.refuse(&request, &error, (api.storage.clock)())
         }
@@ -201,7 +217,8 @@ async fn respond_to(
     if is_structured && operation != Operation::GetBlob {
         body.decode();
     }
-    // Protect a write's chunks, new or existing, from garbage collection until the write has committed or failed.
+    // Protect a write's chunks, new or existing, from garbage collection until the write has
+    // committed or failed.
     let _hold = (!request.method().is_safe()).then(|| api.storage.chunks.hold());
     if request.method().is_safe() {
         call.check_lease_of_read().await?;

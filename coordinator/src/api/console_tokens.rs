@@ -1,4 +1,5 @@
-//! The access tokens in the console's sign-in links and cookies. The console's pages are the crate `lote-console`.
+//! The access tokens in the console's sign-in links and cookies. The console's pages are the crate
+//! `lote-console`.
 
 use super::batch::BatchApi;
 use super::batch::errors::{Code, Error};
@@ -20,29 +21,37 @@ pub async fn issue(
     lasts_ms: u64,
 ) -> Result<String, Error> {
     let now = (api.clock)();
-    if let Some(name) = api.engine.read(|cluster| token_to_evict(cluster.access_tokens(account), now)) {
+    if let Some(name) =
+        api.engine.read(|cluster| token_to_evict(cluster.access_tokens(account), now))
+    {
         revoke(api, account, name).await;
     }
 
     let number = rand::rng().next_u64().max(1);
     let expires = Timestamp(now.plus_ms(lasts_ms).0 / 1000 * 1000);
     let token = AccessToken { number, name: door.name(number), rights, expires };
-    api.engine.propose(account, Action::AccessChange { change: AccessChange::Issue(token) }).await??;
+    api.engine
+        .propose(account, Action::AccessChange { change: AccessChange::Issue(token) })
+        .await??;
 
     let signed = api.engine.read(|cluster| signed_token(cluster, account, number, expires));
     Ok(signed.ok_or(Code::InternalError)?)
 }
 
-/// If the account has reached its token limit, returns the name of the token to revoke for a new sign-in: the console session or link that
-/// expires first. Read-only tokens are never chosen.
-fn token_to_evict<'a>(tokens: impl Iterator<Item = &'a AccessToken>, now: Timestamp) -> Option<String> {
+/// If the account has reached its token limit, returns the name of the token to revoke for a new
+/// sign-in: the console session or link that expires first. Read-only tokens are never chosen.
+fn token_to_evict<'a>(
+    tokens: impl Iterator<Item = &'a AccessToken>,
+    now: Timestamp,
+) -> Option<String> {
     let tokens: Vec<&AccessToken> = tokens.filter(|token| now < token.expires).collect();
     if tokens.len() < TOKENS_MAX {
         return None;
     }
 
-    let views =
-        tokens.iter().filter(|token| token.rights != Rights::Read && Door::of(token) != Door::Interfaces);
+    let views = tokens
+        .iter()
+        .filter(|token| token.rights != Rights::Read && Door::of(token) != Door::Interfaces);
     let first = views.min_by_key(|token| token.expires);
     first.map(|token| token.name.clone())
 }
@@ -70,7 +79,8 @@ mod tests {
     #[test]
     fn of_too_many_views_the_oldest_ends() {
         let of = |number: u64, door: Door, rights| {
-            let name = if door == Door::Interfaces { format!("ci-{number}") } else { door.name(number) };
+            let name =
+                if door == Door::Interfaces { format!("ci-{number}") } else { door.name(number) };
             AccessToken { number, name, rights, expires: Timestamp(1_000 + number) }
         };
         let mut tokens = vec![

@@ -1,7 +1,8 @@
 //! The server side of `/lote/data/1` (`lote_shared::protocol::data`).
 //!
-//! Each stream is served by one call of [`conversation`], which holds at most one chunk in memory. Received chunks wait on disk for the
-//! commit; if the stream breaks, garbage collection removes them. Requests are answered in order, so a slow reader slows only itself down.
+//! Each stream is served by one call of [`conversation`], which holds at most one chunk in memory.
+//! Received chunks wait on disk for the commit; if the stream breaks, garbage collection removes
+//! them. Requests are answered in order, so a slow reader slows only itself down.
 
 pub mod access;
 mod results;
@@ -39,13 +40,17 @@ pub struct Caller {
     pub peer: Option<PeerId>,
     /// The peer's address, for signatures that are bound to an address.
     pub address: Option<IpAddr>,
-    /// Whether the peer is a coordinator. A coordinator may ask this server to keep chunks, and its requests for missing chunks are not
-    /// forwarded.
+    /// Whether the peer is a coordinator. A coordinator may ask this server to keep chunks, and its
+    /// requests for missing chunks are not forwarded.
     pub is_coordinator: bool,
 }
 
 /// Answers requests until the peer ends the conversation.
-pub async fn conversation<S>(stream: &mut S, api: &BlobApi, caller: Caller) -> Result<(), fetch::Error>
+pub async fn conversation<S>(
+    stream: &mut S,
+    api: &BlobApi,
+    caller: Caller,
+) -> Result<(), fetch::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -66,7 +71,8 @@ struct Server<'a> {
     caller: Caller,
     /// The chunks received since the last commit.
     group: Option<Group>,
-    /// Protects chunks from garbage collection, from the first chunk sent or queried until the conversation ends.
+    /// Protects chunks from garbage collection, from the first chunk sent or queried until the
+    /// conversation ends.
     hold: Option<Hold>,
 }
 
@@ -74,7 +80,8 @@ struct Server<'a> {
 type Answer = (Response, Option<Vec<u8>>);
 
 impl Server<'_> {
-    /// Answers one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other errors get a response.
+    /// Answers one request. Only a `Put` whose bytes cannot be trusted ends the conversation; other
+    /// errors get a response.
     async fn answer<S>(&mut self, stream: &mut S, request: Request) -> Result<Answer, fetch::Error>
     where
         S: AsyncRead + Unpin,
@@ -103,14 +110,21 @@ impl Server<'_> {
             Request::Keep => self.keep().await,
             Request::Result { producer, manifest, is_log } => {
                 let kind = if is_log { ResultKind::Output } else { ResultKind::default() };
-                self.store_result(producer, None, manifest, ResultFacts { kind, ..ResultFacts::default() })
-                    .await
+                self.store_result(
+                    producer,
+                    None,
+                    manifest,
+                    ResultFacts { kind, ..ResultFacts::default() },
+                )
+                .await
             }
             Request::ResultWithFacts { ticket, manifest, facts } => {
                 self.store_result(ticket.producer, Some(&ticket), manifest, facts).await
             }
             Request::ResultAnnounced { ticket, bytes } => self.check_room(&ticket, bytes).await,
-            Request::ResultUnsent { ticket, kind, reason } => self.note_unsent(&ticket, kind, &reason).await,
+            Request::ResultUnsent { ticket, kind, reason } => {
+                self.note_unsent(&ticket, kind, &reason).await
+            }
             Request::Output { producer, url, manifest, headers, metadata } => {
                 self.commit(&url, manifest, headers, metadata, Some(producer)).await
             }
@@ -120,7 +134,8 @@ impl Server<'_> {
 
     async fn chunk(&self, id: ChunkId) -> Result<(Seal, Vec<u8>), Error> {
         let local = self.caller.is_coordinator;
-        let store = if local { self.api.storage.chunks.local() } else { self.api.storage.chunks.clone() };
+        let store =
+            if local { self.api.storage.chunks.local() } else { self.api.storage.chunks.clone() };
         let (bytes, seal) = blocking(move || store.read(id)).await?;
         Ok((seal, bytes))
     }
@@ -131,7 +146,8 @@ impl Server<'_> {
         work: impl FnOnce(&mut Group) -> Result<T, chunks::Error> + Send + 'static,
     ) -> Result<T, Error> {
         self.hold.get_or_insert_with(|| self.api.storage.chunks.hold());
-        let mut group = self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
+        let mut group =
+            self.group.take().unwrap_or_else(|| self.api.storage.chunks.local().group());
         let (result, group) = blocking(move || Ok((work(&mut group), group))).await?;
         self.group = Some(group);
         result.map_err(store_error)
@@ -141,14 +157,19 @@ impl Server<'_> {
         if ids.len() > HAVE_MAX {
             return Err(Error::Invalid(format!("at most {HAVE_MAX} names at a time")));
         }
-        // Adopt the existing chunks into the group, so that they are not collected before the commit.
-        let adopt = move |group: &mut Group| Ok(ids.into_iter().map(|id| group.adopt(id).is_ok()).collect());
+        // Adopt the existing chunks into the group, so that they are not collected before the
+        // commit.
+        let adopt = move |group: &mut Group| {
+            Ok(ids.into_iter().map(|id| group.adopt(id).is_ok()).collect())
+        };
         self.with_group(adopt).await.map(Response::Have)
     }
 
     async fn keep(&mut self) -> Result<Response, Error> {
         if !self.caller.is_coordinator {
-            return Err(Error::Denied("only coordinators have chunks kept without a commit".into()));
+            return Err(Error::Denied(
+                "only coordinators have chunks kept without a commit".into(),
+            ));
         }
         self.with_group(Group::commit).await.map(|()| Response::Kept)
     }
@@ -161,9 +182,14 @@ impl Server<'_> {
         let target = access::open(self.api, url, Operation::GetBlob, self.caller.address).await?;
         self.linearize().await?;
         let found = self.api.storage.backend.read(|blobs| {
-            blobs.blob(target.account, &target.container, &target.blob).map(blob_of).map_err(refused)
+            blobs
+                .blob(target.account, &target.container, &target.blob)
+                .map(blob_of)
+                .map_err(refused)
         });
-        found.unwrap_or_else(|| Err(Error::Failed("the state was not read".into()))).map(Response::Resolved)
+        found
+            .unwrap_or_else(|| Err(Error::Failed("the state was not read".into())))
+            .map(Response::Resolved)
     }
 
     async fn list(&self, url: &str, prefix: &str, from: &str, max: u32) -> Result<Response, Error> {
@@ -186,7 +212,8 @@ impl Server<'_> {
     /// Makes the manifest's content durable on this coordinator.
     async fn secure(&mut self, manifest: Manifest) -> Result<(), Error> {
         let store = self.api.storage.chunks.clone();
-        // First give this conversation's chunks their final names, then check all chunks of the manifest.
+        // First give this conversation's chunks their final names, then check all chunks of the
+        // manifest.
         self.with_group(move |group| {
             group.commit()?;
             check(&store, group, &manifest)?;
@@ -208,8 +235,10 @@ impl Server<'_> {
         let headers = checked_headers(headers)?;
         check_metadata(&metadata)?;
         self.secure(manifest).await?;
-        let condition =
-            Condition { if_none_match: only_if_new.then(|| vec!["*".to_owned()]), ..Condition::default() };
+        let condition = Condition {
+            if_none_match: only_if_new.then(|| vec!["*".to_owned()]),
+            ..Condition::default()
+        };
         let action = BlobAction::Put {
             container,
             blob,
@@ -240,7 +269,11 @@ impl Server<'_> {
 }
 
 fn blob_of(blob: &blobs::Blob) -> Blob {
-    Blob { manifest: blob.content, etag: blob.version.etag_text(), content_md5: blob.headers().content_md5 }
+    Blob {
+        manifest: blob.content,
+        etag: blob.version.etag_text(),
+        content_md5: blob.headers().content_md5,
+    }
 }
 
 fn checked_headers(headers: BlobHeaders) -> Result<Headers, Error> {
@@ -251,7 +284,11 @@ fn checked_headers(headers: BlobHeaders) -> Result<Headers, Error> {
         &headers.content_disposition,
         &headers.cache_control,
     ];
-    if texts.into_iter().flatten().any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0'])) {
+    if texts
+        .into_iter()
+        .flatten()
+        .any(|text| text.len() > HEADER_MAX || text.contains(['\r', '\n', '\0']))
+    {
         return Err(Error::Invalid("a header is too long or has a line break".into()));
     }
     Ok(Headers {

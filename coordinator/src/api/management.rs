@@ -1,12 +1,13 @@
-//! The management interface (`azure-mgmt-batch`, Terraform, `az`): accounts, their keys, pools and applications under their Azure resource
-//! paths, below `/subscriptions`.
+//! The management interface (`azure-mgmt-batch`, Terraform, `az`): accounts, their keys, pools and
+//! applications under their Azure resource paths, below `/subscriptions`.
 //!
 //! ```text
 //! /subscriptions/{any}/resourceGroups/{any}/providers/Microsoft.Batch/batchAccounts/{account}/pools/{pool}
 //!                                                                     └─ accounts ──────────┘└─ pools ──┘
 //! ```
-//! This interface is a stateless adapter on the Azure Batch API: [`mapping`] translates bodies, and each action is an
-//! operation of that interface. Any subscription and resource group will do. Accounts are made by the operator, never here.
+//! This interface is a stateless adapter on the Azure Batch API: [`mapping`] translates bodies, and
+//! each action is an operation of that interface. Any subscription and resource group will do.
+//! Accounts are made by the operator, never here.
 
 mod accounts;
 mod applications;
@@ -63,7 +64,12 @@ impl Said {
 
 impl Ask<'_> {
     /// Performs a Batch operation and returns its response body.
-    async fn perform(&self, operation: Operation, parameters: &[&str], body: &Value) -> Result<Value, Error> {
+    async fn perform(
+        &self,
+        operation: Operation,
+        parameters: &[&str],
+        body: &Value,
+    ) -> Result<Value, Error> {
         self.perform_with(operation, parameters, body, Query::default()).await
     }
 
@@ -77,7 +83,8 @@ impl Ask<'_> {
         let parameters = parameters.iter().map(|text| (*text).to_owned()).collect();
         let with = (query, &HeaderMap::new());
         let answer: Answer =
-            batch::perform(self.request, self.api, &self.caller, operation, parameters, body, with).await?;
+            batch::perform(self.request, self.api, &self.caller, operation, parameters, body, with)
+                .await?;
         match answer.body {
             Body::Json(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| Error::new(Code::InternalError).because(error.to_string())),
@@ -94,13 +101,18 @@ impl Ask<'_> {
 fn storage(request: &HttpRequest, api: &BatchApi) -> Option<String> {
     let base = batch::base(request);
     api.engine.read(|cluster| {
-        let all: Vec<_> = cluster.coordinators().filter_map(|member| member.endpoints.as_ref()).collect();
+        let all: Vec<_> =
+            cluster.coordinators().filter_map(|member| member.endpoints.as_ref()).collect();
         let asked = all.iter().find(|endpoints| endpoints.batch == base).or(all.first());
         asked.map(|endpoints| endpoints.blob.clone())
     })
 }
 
-async fn handle(request: HttpRequest, payload: web::Payload, api: web::Data<BatchApi>) -> HttpResponse {
+async fn handle(
+    request: HttpRequest,
+    payload: web::Payload,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let mut payload = payload.into_inner();
     match answer(&request, &mut payload, &api).await {
         Ok(said) => {
@@ -144,8 +156,11 @@ async fn answer(
             .map_err(|error| Error::new(Code::InvalidRequestBody).because(error.to_string()))?
     };
     let path = request.uri().path();
-    let given: Vec<String> =
-        path.trim_matches('/').split('/').map(|part| crate::auth::percent_decode(part, false)).collect();
+    let given: Vec<String> = path
+        .trim_matches('/')
+        .split('/')
+        .map(|part| crate::auth::percent_decode(part, false))
+        .collect();
     // Path keywords are compared ignoring case; resource names are passed on as written.
     let lower: Vec<String> = given.iter().map(|part| part.to_ascii_lowercase()).collect();
     let at = lower.iter().position(|part| part == "microsoft.batch");
@@ -181,13 +196,18 @@ async fn answer(
         ("POST", ["batchaccounts", _, "listkeys"]) => accounts::keys(&ask),
         ("GET", ["locations", _, "quotas"]) => Ok(Said::ok(json!({ "accountQuota": 1 }))),
         ("GET", ["locations", _, "virtualmachineskus"]) => Ok(Said::ok(accounts::sizes())),
-        ("GET", ["locations", _, "pooloperationresults", _]) => pools::deletion(&ask, rest[3]).await,
-        (method, ["batchaccounts", _, "pools", names @ ..]) => pools::answer(&ask, method, names, &rest[3..]).await,
+        ("GET", ["locations", _, "pooloperationresults", _]) => {
+            pools::deletion(&ask, rest[3]).await
+        }
+        (method, ["batchaccounts", _, "pools", names @ ..]) => {
+            pools::answer(&ask, method, names, &rest[3..]).await
+        }
         (method, ["batchaccounts", _, "applications", names @ ..]) => {
             applications::answer(&ask, method, names, &rest[3..]).await
         }
         (method, _) => Err(Error::new(Code::NotImplemented).because(format!(
-            "`{method} {path}` is not implemented by this service; accounts are made with `lote account`, and resource groups are any."
+            "`{method} {path}` is not implemented by this service; accounts are made with `lote \
+             account`, and resource groups are any."
         ))),
     }
 }

@@ -1,4 +1,5 @@
-//! Writes `docs/reference/errors.md` and `docs/reference/sizes.md` from the code's tables and constants: `cargo xtask docs`.
+//! Writes `docs/reference/errors.md` and `docs/reference/sizes.md` from the code's tables and
+//! constants: `cargo xtask docs`.
 
 use super::batch::requests::{pool, task};
 use super::{batch, blob};
@@ -9,17 +10,28 @@ use lote_api::sizes;
 
 #[test]
 fn the_manual_has_all_errors() {
-    let mut page = "# Errors\n\nWritten by `cargo xtask docs`. [Troubleshooting](../troubleshooting.md#errors-of-the-interfaces) explains the \
-                    common ones. The body of an error has its code, a sentence and the exact reason. Clients retry `ServerBusy` automatically.\n\n\
-                    ## Batch interface\n\n| code | status | |\n\
-                    | --- | ---: | --- |\n"
+    let mut page = "# Errors\n\nWritten by `cargo xtask docs`. \
+                    [Troubleshooting](../troubleshooting.md#errors-of-the-interfaces) explains \
+                    the common ones. The body of an error has its code, a sentence and the exact \
+                    reason. Clients retry `ServerBusy` automatically.\n\n## Batch interface\n\n| \
+                    code | status | |\n| --- | ---: | --- |\n"
         .to_owned();
     for code in batch::errors::Code::ALL {
-        page.push_str(&format!("| `{}` | {} | {} |\n", code.as_str(), code.status(), code.sentence()));
+        page.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            code.as_str(),
+            code.status(),
+            code.sentence()
+        ));
     }
     page.push_str("\n## Blob interface\n\n| code | status | |\n| --- | ---: | --- |\n");
     for code in blob::error::Code::ALL {
-        page.push_str(&format!("| `{}` | {} | {} |\n", code.name(), code.status().as_u16(), code.sentence()));
+        page.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            code.name(),
+            code.status().as_u16(),
+            code.sentence()
+        ));
     }
     expect_file!["../../../docs/reference/errors.md"].assert_eq(&page);
 }
@@ -29,12 +41,17 @@ fn the_manual_has_all_sizes() {
     const MIB: u64 = 1024 * 1024;
     let number = |number: u64| {
         let digits = number.to_string();
-        let groups: Vec<&str> =
-            digits.as_bytes().rchunks(3).rev().map(|group| str::from_utf8(group).unwrap()).collect();
+        let groups: Vec<&str> = digits
+            .as_bytes()
+            .rchunks(3)
+            .rev()
+            .map(|group| str::from_utf8(group).unwrap())
+            .collect();
         groups.join(" ")
     };
-    let quota =
-        |quota: Quota| quota.by_default().map_or_else(|| "any amount".to_owned(), |most| number(most.into()));
+    let quota = |quota: Quota| {
+        quota.by_default().map_or_else(|| "any amount".to_owned(), |most| number(most.into()))
+    };
     let rows = [
         ("pools of an account", number(state::POOLS_MAX as u64)),
         ("nodes of a pool", number(pool::NODES_MAX.unsigned_abs())),
@@ -64,9 +81,15 @@ fn the_manual_has_all_sizes() {
             "a file of `--each`, `::::` or `--env-file`",
             format!("{} MiB", number(sizes::LIST_FILE_BYTES_MAX / MIB)),
         ),
-        ("a pipe as `--env-file` or `--config`", format!("{} MiB", sizes::TEXT_FILE_BYTES_MAX / MIB)),
+        (
+            "a pipe as `--env-file` or `--config`",
+            format!("{} MiB", sizes::TEXT_FILE_BYTES_MAX / MIB),
+        ),
         ("nodes of a multi-instance task", number(state::INSTANCES_MAX.into())),
-        ("a task with all its files and settings", format!("{} KiB", state::command::SIZE_MAX / 1024)),
+        (
+            "a task with all its files and settings",
+            format!("{} KiB", state::command::SIZE_MAX / 1024),
+        ),
         ("a request of the Batch interface", format!("{} MiB", batch::BODY_MAX as u64 / MIB)),
         ("applications of an account", number(state::APPLICATIONS_MAX as u64)),
         ("packages of an application", number(state::PACKAGES_MAX as u64)),
@@ -75,16 +98,18 @@ fn the_manual_has_all_sizes() {
         ("join tokens", number(members::TOKENS_MAX as u64)),
         ("access tokens of an account", number(state::access::TOKENS_MAX as u64)),
         ("certificates of an account", number(state::certificates::CERTIFICATES_MAX as u64)),
-        ("a blob that is written by one request", format!("{} MiB", number(blob::blobs::PUT_MAX / MIB))),
+        (
+            "a blob that is written by one request",
+            format!("{} MiB", number(blob::blobs::PUT_MAX / MIB)),
+        ),
         ("a block", format!("{} MiB", number(blob::blocks::BLOCK_MAX / MIB))),
         ("blocks of a blob", number(blob::xml::BLOCKS_MAX as u64)),
         ("metadata of a blob or container", format!("{} KiB", blob::call::METADATA_MAX / 1024)),
         ("waiting blocks of all uploads of a blob", number(state::blobs::STAGED_MAX as u64)),
     ];
-    let mut page =
-        "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds one of these limits.\n\n\
-                    | | at most |\n| --- | ---: |\n"
-            .to_owned();
+    let mut page = "# Sizes\n\nWritten by `cargo xtask docs`. Lote refuses a request that exceeds \
+                    one of these limits.\n\n| | at most |\n| --- | ---: |\n"
+        .to_owned();
     rows.iter().for_each(|(what, most)| page.push_str(&format!("| {what} | {most} |\n")));
     expect_file!["../../../docs/reference/sizes.md"].assert_eq(&page);
 }

@@ -3,10 +3,10 @@
 use super::batch::{self, BatchApi};
 use super::management;
 use super::native::{
-    self, account, applications, arrays, audit, backup, events, failures, following, identity, inspect, jobs,
-    labels, links, logins, measured, members, monitoring, nodes, partitions, people, pool_rules, queue,
-    resources, results, retention, retry, roster, signals, start, status, storage, submission, submit,
-    tunnels, upgrade, usage,
+    self, account, applications, arrays, audit, backup, events, failures, following, identity,
+    inspect, jobs, labels, links, logins, measured, members, monitoring, nodes, partitions, people,
+    pool_rules, queue, resources, results, retention, retry, roster, signals, start, status,
+    storage, submission, submit, tunnels, upgrade, usage,
 };
 use super::versions;
 use crate::data::storage::Storage;
@@ -15,7 +15,8 @@ use crate::passes::Passes;
 use actix_web::web::ServiceConfig;
 use std::sync::Arc;
 
-/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is compiled only once.
+/// Registers an interface's routes. All interfaces share this type, so that the HTTP server is
+/// compiled only once.
 pub type Configure = dyn Fn(&mut ServiceConfig) + Send + Sync;
 
 /// Shared data of the routes.

@@ -1,8 +1,10 @@
 //! Runs tasks of a job again, for `lote job retry`, `scontrol requeue` and the console.
 //!
-//! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the stored specs. From cluster version 11 on the
-//! new job belongs to the original job (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again. A
-//! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each part is retried with its own specs.
+//! Failed tasks of an open job are reactivated. Otherwise they run in a new job, made from the
+//! stored specs. From cluster version 11 on the new job belongs to the original job
+//! (`state::jobs::retries`), and the jobs that were skipped because of the failure wait again. A
+//! resumed job has several *parts*: its first run, and each run that `--resume` submitted. Each
+//! part is retried with its own specs.
 
 mod choice;
 mod copy;
@@ -62,11 +64,13 @@ fn run_id(job: &str, kind: RunKind, number: usize) -> String {
 /// The id of a job's next run.
 pub(crate) fn free_id(cluster: &Cluster, job: &JobRecord, kind: RunKind) -> Result<JobId, Error> {
     let word = kind.word();
-    let mut ids =
-        (1..=RETRIES_MAX).filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
+    let mut ids = (1..=RETRIES_MAX)
+        .filter_map(|number| JobId::new(&run_id(job.id.as_str(), kind, number)).ok());
     ids.find(|id| cluster.job_by_id(job.account, id).is_none()).ok_or_else(|| {
-        let why =
-            format!("There are {RETRIES_MAX} jobs that {word} `{}` already; name another with --id.", job.id);
+        let why = format!(
+            "There are {RETRIES_MAX} jobs that {word} `{}` already; name another with --id.",
+            job.id
+        );
         Error::new(Code::OperationInvalidForCurrentState).because(why)
     })
 }
@@ -77,10 +81,17 @@ fn parts(cluster: &Cluster, job: JobKey) -> impl DoubleEndedIterator<Item = &Job
 }
 
 /// Puts jobs back to waiting if they were skipped because of `job`, which is now resumed.
-pub(crate) async fn revive(api: &BatchApi, who: &Who, job: &JobRecord, person: Option<&Person>) -> Retried {
+pub(crate) async fn revive(
+    api: &BatchApi,
+    who: &Who,
+    job: &JobRecord,
+    person: Option<&Person>,
+) -> Retried {
     let request = Retry::default();
     let mut answer = Retried::default();
-    Retrier { api, who, request: &request, person, belongs: true }.revive_followers(job, &mut answer).await;
+    Retrier { api, who, request: &request, person, belongs: true }
+        .revive_followers(job, &mut answer)
+        .await;
     answer
 }
 
@@ -94,8 +105,9 @@ pub async fn retry(
     // Catch up with the leader to see the latest failures and retries.
     api.engine.linearize().await?;
     let (who, job) = api.engine.read(|cluster| {
-        let job =
-            cluster.job(lookup::job_key(cluster, caller.account, &request.job)?).ok_or(Code::JobNotFound)?;
+        let job = cluster
+            .job(lookup::job_key(cluster, caller.account, &request.job)?)
+            .ok_or(Code::JobNotFound)?;
         Ok::<_, Error>((caller.who(cluster), job.clone()))
     })?;
     let subject = AccessProperties::of(&job.spec);
@@ -111,7 +123,8 @@ pub async fn retry(
         *wanted = folders::accept(api, caller, wanted, person).await?;
     }
     let request = &request;
-    let retrier = Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
+    let retrier =
+        Retrier { api, who: &who, request, person, belongs: may_change && request.id.is_none() };
     let mut answer = retrier.run(&job, Wanted::Asked(&request.which)).await?;
     if retrier.belongs && answer.tasks > 0 && !request.dry_run {
         retrier.revive_followers(&job, &mut answer).await;
@@ -140,7 +153,8 @@ impl Retrier<'_> {
         parts.retain(|part| only.as_ref().is_none_or(|only| part.id.as_str() == only));
         if parts.len() > 1 && !dry_run && (!self.belongs || files.is_some()) {
             let why = format!(
-                "The job `{0}` was resumed, so its parts are copied one by one: `lote job retry {0}`.",
+                "The job `{0}` was resumed, so its parts are copied one by one: `lote job retry \
+                 {0}`.",
                 job.id
             );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
@@ -175,8 +189,13 @@ impl Retrier<'_> {
         let mut tries = 1;
         loop {
             match self.try_run(whole, part, wanted).await {
-                // The concurrent request may already retry the same tasks, so choose the tasks again.
-                Err(error) if error.code == Code::JobExists && self.request.id.is_none() && tries < TRIES => {
+                // The concurrent request may already retry the same tasks, so choose the tasks
+                // again.
+                Err(error)
+                    if error.code == Code::JobExists
+                        && self.request.id.is_none()
+                        && tries < TRIES =>
+                {
                     tries += 1
                 }
                 result => return result,
@@ -221,8 +240,9 @@ impl Retrier<'_> {
         let id = spec.id.clone();
         self.create(job, spec, &copier).await?;
 
-        let of_size =
-            |cluster: &Cluster| Some(submission::warnings(cluster, cluster.job_by_id(job.account, &id)?.key));
+        let of_size = |cluster: &Cluster| {
+            Some(submission::warnings(cluster, cluster.job_by_id(job.account, &id)?.key))
+        };
         let mut warnings = self.api.engine.read(of_size).unwrap_or_default();
         if let Err(error) = self.notify_again(job, &id).await {
             warnings.push(format!("the retry sends no notification. {}", error.text()));
@@ -237,9 +257,11 @@ impl Retrier<'_> {
         self.api.engine.read(|cluster| free_id(cluster, job, RunKind::Retry))
     }
 
-    /// Refuses to run the commands of another person as the caller, unless the caller has asked for that.
+    /// Refuses to run the commands of another person as the caller, unless the caller has asked for
+    /// that.
     fn check_authors(&self, job: &JobRecord, choice: &Choice) -> Result<(), Error> {
-        let refuse = |why: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
+        let refuse =
+            |why: String| Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         let Some(user) = self.person.map(|person| person.user).or(self.request.user) else {
             return if choice.people.is_empty() {
                 Ok(())
@@ -256,8 +278,9 @@ impl Retrier<'_> {
             return Ok(());
         }
         refuse(format!(
-            "Another user submitted these commands, and they would run as you:\n{}\n`lote job retry {1} --as-me` runs them; \
-             `lote job tasks {1} --output json` shows them with all variables.",
+            "Another user submitted these commands, and they would run as you:\n{}\n`lote job \
+             retry {1} --as-me` runs them; `lote job tasks {1} --output json` shows them with all \
+             variables.",
             commands.join("\n"),
             job.id
         ))
@@ -285,9 +308,20 @@ impl Retrier<'_> {
         Ok(())
     }
 
-    /// Creates the job with its tasks: in one command if they fit, and otherwise in several commands.
-    async fn create(&self, old: &JobRecord, spec: JobSpec, copier: &Copier<'_>) -> Result<(), Error> {
-        let writer = JobWriter::new(self.api, old.account, spec.id.clone(), uuid::Uuid::new_v4().to_string());
+    /// Creates the job with its tasks: in one command if they fit, and otherwise in several
+    /// commands.
+    async fn create(
+        &self,
+        old: &JobRecord,
+        spec: JobSpec,
+        copier: &Copier<'_>,
+    ) -> Result<(), Error> {
+        let writer = JobWriter::new(
+            self.api,
+            old.account,
+            spec.id.clone(),
+            uuid::Uuid::new_v4().to_string(),
+        );
         if self.api.engine.version() >= ClusterVersion::V10
             && let Some(tasks) = copier.few(&spec)?
         {
@@ -300,14 +334,16 @@ impl Retrier<'_> {
         writer.propose(Action::JobAdd { spec: Box::new(JobSpec { is_partial, ..spec }) }).await?;
         let filled = async {
             let mut failure = None;
-            let singles = copier.singles().map_while(|task| task.map_err(|error| failure = Some(error)).ok());
+            let singles =
+                copier.singles().map_while(|task| task.map_err(|error| failure = Some(error)).ok());
             writer.add(copier.arrays()?.into_iter(), singles.fuse().peekable(), false).await?;
             failure.map_or(Ok(()), Err)?;
             writer.add(std::iter::empty(), std::iter::empty().peekable(), true).await
         };
         let filled = filled.await;
         if filled.is_err() {
-            // The job is useless without its tasks. Ignore a failed deletion, because the caller needs the first error.
+            // The job is useless without its tasks. Ignore a failed deletion, because the caller
+            // needs the first error.
             let _ = writer
                 .propose(Action::JobDelete { job, condition: Condition::default(), force: false })
                 .await;
@@ -315,7 +351,8 @@ impl Retrier<'_> {
         filled
     }
 
-    /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or indirectly.
+    /// Puts the owner's jobs back to waiting if they were skipped because of `job`, directly or
+    /// indirectly.
     async fn revive_followers(&self, job: &JobRecord, answer: &mut Retried) {
         let request = Retry { user: self.request.user, ..Retry::default() };
         let retrier = Retrier { request: &request, ..*self };
@@ -324,20 +361,31 @@ impl Retrier<'_> {
         let mut left = BTreeMap::new();
         while let Some(other) = next.pop_front() {
             for (first, run) in self.skipped_followers(job, other) {
-                let result = match revived.len() {
-                    _ if revived.contains(&first.key) => continue,
-                    FOLLOWERS_MAX => Err(format!("One retry lets at most {FOLLOWERS_MAX} jobs wait again.")),
-                    // Do not revive a job that was skipped while its submitter was still adding tasks.
-                    _ if run.is_skipped() && run.spec.on_all_tasks_complete == AllTasksAction::NoAction => {
-                        Err("It may lack some of its tasks; submit it again.".to_owned())
-                    }
-                    _ => retrier.run(&first, Wanted::Skipped(&run)).await.map_err(|error| match error.code {
-                        Code::JobDependencyFailed => {
-                            format!("It also needs a job that has failed ({}).", error.detail)
+                let result =
+                    match revived.len() {
+                        _ if revived.contains(&first.key) => continue,
+                        FOLLOWERS_MAX => {
+                            Err(format!("One retry lets at most {FOLLOWERS_MAX} jobs wait again."))
                         }
-                        _ => error.text(),
-                    }),
-                };
+                        // Do not revive a job that was skipped while its submitter was still adding
+                        // tasks.
+                        _ if run.is_skipped()
+                            && run.spec.on_all_tasks_complete == AllTasksAction::NoAction =>
+                        {
+                            Err("It may lack some of its tasks; submit it again.".to_owned())
+                        }
+                        _ => retrier.run(&first, Wanted::Skipped(&run)).await.map_err(|error| {
+                            match error.code {
+                                Code::JobDependencyFailed => {
+                                    format!(
+                                        "It also needs a job that has failed ({}).",
+                                        error.detail
+                                    )
+                                }
+                                _ => error.text(),
+                            }
+                        }),
+                    };
                 match result {
                     Ok(Retried { tasks: 0, .. }) => {}
                     Ok(Retried { warnings, .. }) => {
@@ -354,13 +402,15 @@ impl Retrier<'_> {
         answer.still_skipped = left.into_iter().map(|(id, why)| (id.to_string(), why)).collect();
     }
 
-    /// Returns the first and the latest run of each skipped job that depends on `other` and has the same owner as `job`.
+    /// Returns the first and the latest run of each skipped job that depends on `other` and has the
+    /// same owner as `job`.
     fn skipped_followers(&self, job: &JobRecord, other: JobKey) -> Vec<(JobRecord, JobRecord)> {
         self.api.engine.read(|cluster| {
             let runs = cluster.skipped_followers(other).into_iter();
             let runs = runs.map(|run| (cluster.job(run.first_run()).unwrap_or(run), run));
-            let own =
-                runs.filter(|(first, _)| cluster.exact_owner(first.key) == cluster.exact_owner(job.key));
+            let own = runs.filter(|(first, _)| {
+                cluster.exact_owner(first.key) == cluster.exact_owner(job.key)
+            });
             own.map(|(first, run)| (first.clone(), run.clone())).collect()
         })
     }

@@ -1,4 +1,5 @@
-//! Routes and responses for the CLI of earlier releases. Each adapts a current route to the release's format.
+//! Routes and responses for the CLI of earlier releases. Each adapts a current route to the
+//! release's format.
 
 pub mod job;
 pub mod queue;

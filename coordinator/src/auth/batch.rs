@@ -1,8 +1,9 @@
 //! Verifies the SharedKey signatures of Batch clients (`batch-wire.md` §3).
 //!
-//! Client generations differ in details: the case of query names, how a missing length is written, and whether empty values are signed. So
-//! the signature is compared with every form that a client may have used before the request is rejected. The first form is the common one;
-//! the others are hashed only if the first does not match.
+//! Client generations differ in details: the case of query names, how a missing length is written,
+//! and whether empty values are signed. So the signature is compared with every form that a client
+//! may have used before the request is rejected. The first form is the common one; the others are
+//! hashed only if the first does not match.
 
 use super::{DateError, check_date, decode_signature, query_pairs, verifies};
 use actix_web::http::header::HeaderMap;
@@ -45,22 +46,24 @@ pub fn claim<'a>(request: &Request<'a>) -> Result<Claim<'a>, Error> {
             "The Authorization header is missing; sign the request with SharedKey".into(),
         ));
     };
-    let text = header.to_str().map_err(|_| Error::Malformed("the Authorization header is not plain text"))?;
-    let (scheme, rest) = text
-        .split_once(' ')
-        .ok_or(Error::Malformed("the Authorization header must read `SharedKey <account>:<signature>`"))?;
+    let text = header
+        .to_str()
+        .map_err(|_| Error::Malformed("the Authorization header is not plain text"))?;
+    let (scheme, rest) = text.split_once(' ').ok_or(Error::Malformed(
+        "the Authorization header must read `SharedKey <account>:<signature>`",
+    ))?;
     if scheme.eq_ignore_ascii_case("bearer") {
-        let detail = "The bearer token is none of this cluster, has ended or was revoked; `lote account token issue` makes one, and \
-                      programs with DefaultAzureCredential find theirs by the variables of lote.env";
+        let detail = "The bearer token is none of this cluster, has ended or was revoked; `lote \
+                      account token issue` makes one, and programs with DefaultAzureCredential \
+                      find theirs by the variables of lote.env";
         return Err(Error::Failed(detail.into()));
     }
     if !scheme.eq_ignore_ascii_case("sharedkey") {
         return Err(Error::Malformed("the Authorization scheme must be SharedKey"));
     }
-    let (account, signature) = rest
-        .trim()
-        .split_once(':')
-        .ok_or(Error::Malformed("the Authorization header must read `SharedKey <account>:<signature>`"))?;
+    let (account, signature) = rest.trim().split_once(':').ok_or(Error::Malformed(
+        "the Authorization header must read `SharedKey <account>:<signature>`",
+    ))?;
     if account.is_empty() {
         return Err(Error::Malformed("the Authorization header names no account"));
     }
@@ -78,11 +81,18 @@ pub fn bearer<'a>(request: &Request<'a>) -> Option<&'a str> {
 }
 
 /// Verifies a claim against the account's keys. A signature made with either key is accepted.
-pub fn verify(request: &Request, claim: &Claim, keys: &[Vec<u8>], now: Timestamp) -> Result<(), Error> {
+pub fn verify(
+    request: &Request,
+    claim: &Claim,
+    keys: &[Vec<u8>],
+    now: Timestamp,
+) -> Result<(), Error> {
     let ocp_date = header(request, "ocp-date");
     let date = ocp_date.or_else(|| header(request, "date"));
     check_date(date, now).map_err(|error| match error {
-        DateError::Missing => Error::Failed("The request has neither an ocp-date nor a Date header".into()),
+        DateError::Missing => {
+            Error::Failed("The request has neither an ocp-date nor a Date header".into())
+        }
         other => Error::Failed(other.to_string()),
     })?;
     for form in Form::all(request, claim.account) {
@@ -161,7 +171,8 @@ fn header<'a>(request: &Request<'a>, name: &str) -> Option<&'a str> {
     request.headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The standard headers in the string to sign, in order. They follow the method and precede the `ocp-` headers.
+/// The standard headers in the string to sign, in order. They follow the method and precede the
+/// `ocp-` headers.
 const SIGNED_HEADERS: [&str; 11] = [
     "content-encoding",
     "content-language",
@@ -203,7 +214,8 @@ fn string_to_sign(request: &Request, form: &Form) -> String {
     if form.lower_case_names {
         pairs.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
     }
-    // The sort is stable, so the first value of a repeated name stays first. Only that value is signed.
+    // The sort is stable, so the first value of a repeated name stays first. Only that value is
+    // signed.
     pairs.sort_by(|a, b| a.0.cmp(&b.0));
     pairs.dedup_by(|later, earlier| later.0 == earlier.0);
     for (name, value) in pairs {

@@ -1,11 +1,13 @@
-//! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a person whose machine has confirmed their
-//! identity ([`PersonToken`]), or a program with an access token of the account ([`crate::state::access`]).
+//! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a
+//! person whose machine has confirmed their identity ([`PersonToken`]), or a program with an access
+//! token of the account ([`crate::state::access`]).
 //!
-//! Programs that use `DefaultAzureCredential` do not send their configured token with requests. They exchange it for a token that is valid
-//! for up to a day ([`exchange`]), and send the new token.
+//! Programs that use `DefaultAzureCredential` do not send their configured token with requests.
+//! They exchange it for a token that is valid for up to a day ([`exchange`]), and send the new
+//! token.
 //!
-//! Console sign-in links and session cookies also hold access tokens. These tokens are recognized by their names ([`Door`]) and are valid
-//! only for the console.
+//! Console sign-in links and session cookies also hold access tokens. These tokens are recognized
+//! by their names ([`Door`]) and are valid only for the console.
 
 use super::jwt;
 use super::person::PersonToken;
@@ -34,15 +36,19 @@ pub enum Door {
 
 impl Door {
     pub fn of(token: &AccessToken) -> Door {
-        // Recognize console tokens by name. The name contains a random number, so a user's token cannot match by chance.
+        // Recognize console tokens by name. The name contains a random number, so a user's token
+        // cannot match by chance.
         let is = |door: &Door| door.name(token.number) == token.name;
         [Door::Console, Door::Link].into_iter().find(is).unwrap_or(Door::Interfaces)
     }
 
     /// Returns whether `name` is the name of a console token (a session or a link).
     pub fn is_view(name: &str) -> bool {
-        let number = name.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
-        number.is_some_and(|number| [Door::Console, Door::Link].iter().any(|door| door.name(number) == name))
+        let number =
+            name.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
+        number.is_some_and(|number| {
+            [Door::Console, Door::Link].iter().any(|door| door.name(number) == name)
+        })
     }
 
     /// Returns the name of the console token with this number.
@@ -64,8 +70,8 @@ pub fn signed_token(
     Some(claim.sign(record.keys.first()?))
 }
 
-/// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console or a sign-in link), is signed with an
-/// account key and has not expired.
+/// Returns the token's claims, account and rights if it is valid at `door` (the APIs, the console
+/// or a sign-in link), is signed with an account key and has not expired.
 fn check_claim(
     text: &str,
     cluster: &Cluster,
@@ -94,14 +100,24 @@ fn token_of(
         Rights::Person(user) => cluster.lets_in(account, user),
         Rights::All | Rights::Read | Rights::Job(_) => true,
     };
-    cluster.access_token(account, number, now).filter(|token| Door::of(token) == door).filter(is_good)
+    cluster
+        .access_token(account, number, now)
+        .filter(|token| Door::of(token) == door)
+        .filter(is_good)
 }
 
-/// Returns the API rights ([`Door::Interfaces`]) of the token with this number. Does not check any signature.
-pub fn rights_of(cluster: &Cluster, account: AccountId, number: u64, now: Timestamp) -> Option<Rights> {
+/// Returns the API rights ([`Door::Interfaces`]) of the token with this number. Does not check any
+/// signature.
+pub fn rights_of(
+    cluster: &Cluster,
+    account: AccountId,
+    number: u64,
+    now: Timestamp,
+) -> Option<Rights> {
     match number {
         0 => Some(Rights::All),
-        number => token_of(cluster, account, number, now, Door::Interfaces).map(|token| token.rights.clone()),
+        number => token_of(cluster, account, number, now, Door::Interfaces)
+            .map(|token| token.rights.clone()),
     }
 }
 
@@ -118,7 +134,8 @@ pub struct Bearer {
     pub account: AccountId,
     /// The account's name.
     pub name: String,
-    /// The access token's number; 0 for key holders, job tokens and person tokens, which have no stored access token.
+    /// The access token's number; 0 for key holders, job tokens and person tokens, which have no
+    /// stored access token.
     pub number: u64,
     pub rights: Rights,
     /// The person whose token this is.
@@ -130,7 +147,8 @@ pub struct Bearer {
 }
 
 impl Bearer {
-    /// Returns the caller if `text` is an access token that is valid at `now` for `door` (the APIs, the console or a sign-in link).
+    /// Returns the caller if `text` is an access token that is valid at `now` for `door` (the APIs,
+    /// the console or a sign-in link).
     pub fn at(door: Door, text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
         let (claim, account, rights) = check_claim(text, cluster, now, door)?;
         let Claim { account: name, number, .. } = claim;
@@ -144,7 +162,8 @@ impl Bearer {
         Some(Bearer { account, name, number, rights, agent, person, containers: Vec::new() })
     }
 
-    /// Returns the caller if `text` is valid for the APIs at `now`. Accepts access tokens, person tokens and job tokens.
+    /// Returns the caller if `text` is valid for the APIs at `now`. Accepts access tokens, person
+    /// tokens and job tokens.
     pub fn check(text: &str, cluster: &Cluster, now: Timestamp) -> Option<Bearer> {
         let text = &jwt::open(text, cluster, now)?;
         if let Some(bearer) = Bearer::at(Door::Interfaces, text, cluster, now) {
@@ -153,7 +172,8 @@ impl Bearer {
         if let Some((token, account)) = PersonToken::check(text, cluster, now) {
             let person = Some(cluster.as_owner(&token.user.name, token.user.id));
             let rights = Rights::Person(Box::new(token.user));
-            let agent = rights.person().map_or(Agent::Key, |person| Agent::Person(person.to_owned()));
+            let agent =
+                rights.person().map_or(Agent::Key, |person| Agent::Person(person.to_owned()));
             return Some(Bearer {
                 account,
                 name: token.account,
@@ -168,7 +188,15 @@ impl Bearer {
         let name = cluster.account(account)?.name.clone();
         let containers = containers_of(cluster, job);
         let agent = Agent::Task(cluster.job(job)?.id.to_string());
-        Some(Bearer { account, name, number: 0, rights: Rights::Job(job), person: None, agent, containers })
+        Some(Bearer {
+            account,
+            name,
+            number: 0,
+            rights: Rights::Job(job),
+            person: None,
+            agent,
+            containers,
+        })
     }
 }
 
@@ -179,8 +207,10 @@ pub fn containers_of(cluster: &Cluster, job: JobKey) -> Vec<Container> {
 
 /// Returns the containers listed in a pool's metadata.
 pub fn containers_in(metadata: &[MetadataItem]) -> Vec<Container> {
-    let listed = metadata.iter().find(|item| item.name == CONTAINERS).map(|item| item.value.as_str());
-    let entries = listed.unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    let listed =
+        metadata.iter().find(|item| item.name == CONTAINERS).map(|item| item.value.as_str());
+    let entries =
+        listed.unwrap_or_default().split(',').map(str::trim).filter(|entry| !entry.is_empty());
     let container = |entry: &str| match entry.strip_suffix(":read") {
         Some(name) => Container { name: name.to_owned(), read_only: true },
         None => Container { name: entry.to_owned(), read_only: false },
@@ -188,8 +218,9 @@ pub fn containers_in(metadata: &[MetadataItem]) -> Vec<Container> {
     entries.map(container).collect()
 }
 
-/// Exchanges a valid token for the token that a program sends with its requests. Also returns the new token's expiry in seconds since 1970:
-/// at most a day from now, except that a person token keeps its own expiry.
+/// Exchanges a valid token for the token that a program sends with its requests. Also returns the
+/// new token's expiry in seconds since 1970: at most a day from now, except that a person token
+/// keeps its own expiry.
 pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String, u64)> {
     let day = now.0 / 1000 + EXCHANGED_S;
     let (account, token, who, expires) = match check_claim(text, cluster, now, Door::Interfaces) {
@@ -202,7 +233,8 @@ pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String
             Some((token, account)) => (account, text.to_owned(), token.user.name, token.expires),
             None => {
                 let JobToken { account, job, .. } = JobToken::check(text, cluster)?;
-                // A job token expires when its attempt ends. That time is unknown, so report one day.
+                // A job token expires when its attempt ends. That time is unknown, so report one
+                // day.
                 (account, text.to_owned(), format!("job {}", job.0), day)
             }
         },
@@ -247,8 +279,10 @@ mod tests {
         let account = w.cluster.account_by_name("lote").unwrap().0;
         let doors = [Door::Interfaces, Door::Console, Door::Link];
         for (number, door) in (1..).zip(doors) {
-            let name = if door == Door::Interfaces { "console-ci".to_owned() } else { door.name(number) };
-            let token = AccessToken { number, name, rights: Rights::All, expires: Timestamp(60_000) };
+            let name =
+                if door == Door::Interfaces { "console-ci".to_owned() } else { door.name(number) };
+            let token =
+                AccessToken { number, name, rights: Rights::All, expires: Timestamp(60_000) };
             w.ok(Action::AccessChange { change: AccessChange::Issue(token) });
             let text = Claim { account: "lote".into(), number, expires: 60 }.sign(b"key");
             let opens = [
@@ -258,7 +292,10 @@ mod tests {
             ];
             assert_eq!(opens, doors.map(|other| other == door), "{door:?}");
             assert_eq!(exchange(&text, &w.cluster, now).is_some(), door == Door::Interfaces);
-            assert_eq!(rights_of(&w.cluster, account, number, now).is_some(), door == Door::Interfaces);
+            assert_eq!(
+                rights_of(&w.cluster, account, number, now).is_some(),
+                door == Door::Interfaces
+            );
         }
         let of_key = Claim::of_key_holder("lote").sign(b"key");
         assert_eq!(Bearer::at(Door::Console, &of_key, &w.cluster, now), None);

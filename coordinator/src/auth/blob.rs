@@ -1,8 +1,9 @@
-//! Authorization of blob requests: SharedKey and shared access signatures (`blob-wire.md` §3–§6). All functions are pure: keys, time and
-//! addresses are arguments.
+//! Authorization of blob requests: SharedKey and shared access signatures (`blob-wire.md` §3–§6).
+//! All functions are pure: keys, time and addresses are arguments.
 //!
-//! [`authorise`] derives an [`Access`] from the `Authorization` header or from the query; [`Access::check`] then decides whether that
-//! access covers an operation. A signature's permissions are decided without reading the state, with one exception: `c` allows only new
+//! [`authorise`] derives an [`Access`] from the `Authorization` header or from the query;
+//! [`Access::check`] then decides whether that access covers an operation. A signature's
+//! permissions are decided without reading the state, with one exception: `c` allows only new
 //! blobs, which the state machine checks when it applies the write ([`Verdict::OnlyIfNew`]).
 
 pub mod delegation;
@@ -51,11 +52,12 @@ pub enum Denied {
     Permission,
     /// `AuthorizationPermissionMismatch`: a task may not use this container.
     #[error(
-        "this job's tasks may not use the container `{0}`; the metadata `lote-containers` of their pool lists those that they may, and \
-         `lote pool create --containers` sets it"
+        "this job's tasks may not use the container `{0}`; the metadata `lote-containers` of \
+         their pool lists those that they may, and `lote pool create --containers` sets it"
     )]
     Container(String),
-    /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is reserved.
+    /// `AuthorizationPermissionMismatch`: the container belongs to another person, or its name is
+    /// reserved.
     #[error("{0}")]
     Others(String),
     /// `AuthorizationFailure`.
@@ -87,9 +89,11 @@ pub enum Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
     pub level: Level,
-    /// The signature needs any one of these permission letters. If the string is empty, no letter grants access.
+    /// The signature needs any one of these permission letters. If the string is empty, no letter
+    /// grants access.
     pub letters: &'static str,
-    /// Whether the create permission (`c`) is also enough, provided that the blob does not exist yet.
+    /// Whether the create permission (`c`) is also enough, provided that the blob does not exist
+    /// yet.
     pub create_if_new: bool,
     /// Whether only the account's key or an account SAS is accepted.
     pub account_only: bool,
@@ -128,7 +132,8 @@ impl Access {
         }
     }
 
-    /// Whether the caller may see blob tags. Both the permission to read tags (`t`) and the permission to search by tags (`f`) reveal them.
+    /// Whether the caller may see blob tags. Both the permission to read tags (`t`) and the
+    /// permission to search by tags (`f`) reveal them.
     pub fn sees_tags(&self) -> bool {
         match self {
             Access::Owner | Access::Container => true,
@@ -158,13 +163,14 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether these rights exclude a container although they cover its account. Folders become snapshots without the user asking, so a
-/// token for a dashboard must not read them.
+/// Whether these rights exclude a container although they cover its account. Folders become
+/// snapshots without the user asking, so a token for a dashboard must not read them.
 pub fn is_closed_to(rights: &Rights, container: &str) -> bool {
     *rights == Rights::Read && container.starts_with(SNAPSHOTS)
 }
 
-/// Returns the access that a token's holder has to the container. `bearer` is `None` if the token is invalid.
+/// Returns the access that a token's holder has to the container. `bearer` is `None` if the token
+/// is invalid.
 pub fn of_bearer(
     bearer: Option<&Bearer>,
     account: AccountId,
@@ -178,9 +184,9 @@ pub fn of_bearer(
     match &bearer.rights {
         Rights::All => Ok(Access::Owner),
         Rights::Person(_) => Err(Denied::AccountOnly),
-        rights if container.is_some_and(|name| is_closed_to(rights, name)) => {
-            Err(Denied::Others("A read-only token cannot read the snapshots of users' folders.".to_owned()))
-        }
+        rights if container.is_some_and(|name| is_closed_to(rights, name)) => Err(Denied::Others(
+            "A read-only token cannot read the snapshots of users' folders.".to_owned(),
+        )),
         Rights::Read => grant("rlf", "sco"),
         Rights::Job(_) => {
             let container = container.unwrap_or_default();
@@ -193,7 +199,8 @@ pub fn of_bearer(
     }
 }
 
-/// Returns the number of the access token behind a URL's user delegation key. `None`: the request uses no delegation key.
+/// Returns the number of the access token behind a URL's user delegation key. `None`: the request
+/// uses no delegation key.
 pub fn delegate(request: &Request) -> Option<Result<u64, Denied>> {
     if request.headers.contains_key("authorization") {
         return None;
@@ -201,11 +208,13 @@ pub fn delegate(request: &Request) -> Option<Result<u64, Denied>> {
     sas::delegate(&query_pairs_literal(request.query))
 }
 
-/// Returns the name of the stored access policy that the request's signature refers to. Verifies the signature against `keys` first, so
-/// that unauthenticated callers cannot trigger a policy lookup.
+/// Returns the name of the stored access policy that the request's signature refers to. Verifies
+/// the signature against `keys` first, so that unauthenticated callers cannot trigger a policy
+/// lookup.
 pub fn named_policy(request: &Request, keys: &[Vec<u8>]) -> Result<Option<String>, Denied> {
     let query = query_pairs_literal(request.query);
-    let value = |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str());
+    let value =
+        |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str());
     let is_signed = !request.headers.contains_key("authorization") && value("sig").is_some();
     match value("si").filter(|name| is_signed && !name.is_empty()) {
         Some(name) => sas::check_signature(request, &query, keys).map(|_| Some(name.to_owned())),
@@ -213,8 +222,8 @@ pub fn named_policy(request: &Request, keys: &[Vec<u8>]) -> Result<Option<String
     }
 }
 
-/// Checks a request's credentials against the account's keys; any of the keys is accepted. `policy` is the [`named_policy`], if the
-/// container has that policy.
+/// Checks a request's credentials against the account's keys; any of the keys is accepted. `policy`
+/// is the [`named_policy`], if the container has that policy.
 pub fn authorise(
     request: &Request,
     keys: &[Vec<u8>],
@@ -224,7 +233,9 @@ pub fn authorise(
     if request.headers.contains_key("authorization") {
         let date = header(request.headers, "x-ms-date").or_else(|| header(request.headers, "date"));
         check_date(date, now).map_err(|error| match error {
-            DateError::Missing => Denied::Failed("the request has neither x-ms-date nor Date".to_owned()),
+            DateError::Missing => {
+                Denied::Failed("the request has neither x-ms-date nor Date".to_owned())
+            }
             other => Denied::Failed(other.to_string()),
         })?;
         shared_key::verify(request, keys)?;
@@ -241,7 +252,8 @@ pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     headers.get(name)?.to_str().ok()
 }
 
-/// Percent-decodes the query's names and values, but keeps `+`, which is a base64 character in signatures and block ids.
+/// Percent-decodes the query's names and values, but keeps `+`, which is a base64 character in
+/// signatures and block ids.
 pub fn query_pairs_literal(query: &str) -> Vec<(String, String)> {
     if query.contains('+') { query_pairs(&query.replace('+', "%2B")) } else { query_pairs(query) }
 }

@@ -1,5 +1,6 @@
-//! From cluster version 10 on, programs receive tokens wrapped in a JSON Web Token (JWT), because Azure clients read their identity from a
-//! JWT. The Lote token is one of the JWT's claims and alone determines the caller's rights.
+//! From cluster version 10 on, programs receive tokens wrapped in a JSON Web Token (JWT), because
+//! Azure clients read their identity from a JWT. The Lote token is one of the JWT's claims and
+//! alone determines the caller's rights.
 
 use super::{sign, verifies};
 use crate::state::{Cluster, ClusterVersion};
@@ -9,7 +10,8 @@ use lote_shared::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// `{"alg":"HS256","typ":"JWT"}`. No other header is accepted, so a token cannot choose its own verification algorithm.
+/// `{"alg":"HS256","typ":"JWT"}`. No other header is accepted, so a token cannot choose its own
+/// verification algorithm.
 const HEADER: &str = "eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9";
 /// Maximum length of a JWT in bytes; longer texts are rejected.
 const LENGTH_MAX: usize = 4_096;
@@ -36,8 +38,8 @@ fn id_of(kind: &str, name: &str) -> String {
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }
 
-/// Wraps `token` in a JWT that expires at `expires` (seconds since 1970). Below cluster version 10, returns `token` unchanged, because
-/// older coordinators would reject a JWT.
+/// Wraps `token` in a JWT that expires at `expires` (seconds since 1970). Below cluster version 10,
+/// returns `token` unchanged, because older coordinators would reject a JWT.
 pub fn wrap(
     cluster: &Cluster,
     account: AccountId,
@@ -54,7 +56,8 @@ pub fn wrap(
     };
     let oid = id_of("user", &format!("{cluster_id} {} {who}", record.name));
     let claims = Claims {
-        tid: Uuid::try_parse(cluster_id).map_or_else(|_| id_of("cluster", cluster_id), |id| id.to_string()),
+        tid: Uuid::try_parse(cluster_id)
+            .map_or_else(|_| id_of("cluster", cluster_id), |id| id.to_string()),
         appid: oid.clone(),
         sub: oid.clone(),
         oid,
@@ -68,8 +71,8 @@ pub fn wrap(
     format!("{said}.{mac}")
 }
 
-/// Returns the token inside a JWT, if the JWT is signed with a key of any account and has not expired. A text that does not start with our
-/// JWT header is returned unchanged.
+/// Returns the token inside a JWT, if the JWT is signed with a key of any account and has not
+/// expired. A text that does not start with our JWT header is returned unchanged.
 pub fn open(text: &str, cluster: &Cluster, now: Timestamp) -> Option<String> {
     let Some(rest) = text.strip_prefix(HEADER) else { return Some(text.to_owned()) };
     if text.len() > LENGTH_MAX {
@@ -79,8 +82,9 @@ pub fn open(text: &str, cluster: &Cluster, now: Timestamp) -> Option<String> {
     let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
     let claims = rest.strip_prefix('.')?.split('.').next()?;
     let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
-    let is_signed =
-        cluster.accounts().any(|(_, account)| account.keys.iter().any(|key| verifies(key, said, &mac)));
+    let is_signed = cluster
+        .accounts()
+        .any(|(_, account)| account.keys.iter().any(|key| verifies(key, said, &mac)));
     (is_signed && now.0 / 1000 < claims.exp).then_some(claims.lote)
 }
 
@@ -95,7 +99,8 @@ mod tests {
 
     #[test]
     fn the_header_says_what_holds() {
-        let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(HEADER).unwrap()).unwrap();
+        let header: Value =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(HEADER).unwrap()).unwrap();
         assert_eq!(header, serde_json::json!({ "alg": "HS256", "typ": "JWT" }));
     }
 
@@ -112,7 +117,8 @@ mod tests {
         let account = w.cluster.account_by_name("lote").unwrap().0;
         let text = wrap(&w.cluster, account, "lote2.x".to_owned(), "ci", NOW, 60);
         let parts: Vec<&str> = text.split('.').collect();
-        let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
+        let claims: Value =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[1]).unwrap()).unwrap();
         assert_eq!((&claims["tid"], &claims["exp"]), (&cluster_id.into(), &60.into()));
         assert_eq!(claims["oid"].as_str().unwrap().len(), 36);
         assert_eq!(open(&text, &w.cluster, NOW).as_deref(), Some("lote2.x"));

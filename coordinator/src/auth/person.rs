@@ -1,8 +1,9 @@
-//! Access tokens for users whose identity a trusted worker has confirmed. A token is valid for some hours and is not stored. It becomes
-//! invalid as soon as an operator stops trusting that worker.
+//! Access tokens for users whose identity a trusted worker has confirmed. A token is valid for some
+//! hours and is not stored. It becomes invalid as soon as an operator stops trusting that worker.
 //!
-//! `lote3.<account>.<worker>.<user id>.<name>.<expires>.<MAC>`: the account's name, the worker's peer id, the user's name in URL-safe
-//! base64, the expiry in seconds since 1970, and the HMAC-SHA256 of the preceding text in URL-safe base64.
+//! `lote3.<account>.<worker>.<user id>.<name>.<expires>.<MAC>`: the account's name, the worker's
+//! peer id, the user's name in URL-safe base64, the expiry in seconds since 1970, and the
+//! HMAC-SHA256 of the preceding text in URL-safe base64.
 
 use super::{sign, verifies};
 use crate::state::Cluster;
@@ -28,7 +29,11 @@ impl PersonToken {
     fn text(&self) -> String {
         let PersonToken { account, user, expires } = self;
         let name = URL_SAFE_NO_PAD.encode(&user.name);
-        format!("{PREFIX}.{account}.{}.{}.{name}.{expires}", user.by.as_deref().unwrap_or_default(), user.id)
+        format!(
+            "{PREFIX}.{account}.{}.{}.{name}.{expires}",
+            user.by.as_deref().unwrap_or_default(),
+            user.id
+        )
     }
 
     /// Returns the token's text, signed with one of the account's keys.
@@ -43,18 +48,24 @@ impl PersonToken {
         }
         let (said, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
-        let [PREFIX, account, worker, id, name, expires] = said.split('.').collect::<Vec<_>>()[..] else {
+        let [PREFIX, account, worker, id, name, expires] = said.split('.').collect::<Vec<_>>()[..]
+        else {
             return None;
         };
         let name = String::from_utf8(URL_SAFE_NO_PAD.decode(name).ok()?).ok()?;
         let user = User { name, id: id.parse().ok()?, by: Some(worker.to_owned()) };
-        let token = PersonToken { account: account.to_owned(), user, expires: expires.parse().ok()? };
+        let token =
+            PersonToken { account: account.to_owned(), user, expires: expires.parse().ok()? };
         // Accept only the canonical spelling of the token.
         (token.text() == said).then_some((token, mac))
     }
 
     /// Returns the token and its account if `text` is a token that is valid at `now`.
-    pub fn check(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(PersonToken, AccountId)> {
+    pub fn check(
+        text: &str,
+        cluster: &Cluster,
+        now: Timestamp,
+    ) -> Option<(PersonToken, AccountId)> {
         let (token, mac) = PersonToken::parse(text)?;
         let (account, record) = cluster.account_by_name(&token.account)?;
         let is_signed = record.keys.iter().any(|key| verifies(key, &token.text(), &mac));
@@ -101,9 +112,13 @@ mod tests {
         ] {
             assert_eq!(check(&w, &wrong, 1), None, "{wrong}");
         }
-        // Once other machines can join the cluster, the token is valid only if an operator has marked its worker as trusted.
-        let settings =
-            ClusterSettings { cluster_id: "id".to_owned(), lease_ms: 2_000, ca_certificate: String::new() };
+        // Once other machines can join the cluster, the token is valid only if an operator has
+        // marked its worker as trusted.
+        let settings = ClusterSettings {
+            cluster_id: "id".to_owned(),
+            lease_ms: 2_000,
+            ca_certificate: String::new(),
+        };
         w.ok(Action::ClusterInit { settings: Box::new(settings) });
         assert_eq!(check(&w, &text, 1), None);
         w.ok(Action::HostTrust { peer: "w1".to_owned(), is_trusted: true });

@@ -1,5 +1,5 @@
-//! Authorization rules: one table for the Batch API, the routes under `/lote`, Blob Storage and the console. `docs/security.md` documents
-//! the table for users. All functions are pure.
+//! Authorization rules: one table for the Batch API, the routes under `/lote`, Blob Storage and the
+//! console. `docs/security.md` documents the table for users. All functions are pure.
 
 use lote_shared::model::Owner;
 
@@ -25,9 +25,11 @@ impl Who {
 pub enum Right {
     /// Create a resource, which the caller then owns.
     Add,
-    /// See which resources exist: their ids, owners, pools, states, counts, requirements and reasons for waiting.
+    /// See which resources exist: their ids, owners, pools, states, counts, requirements and
+    /// reasons for waiting.
     See,
-    /// Read a resource's contents: commands, variables, output, files, and the messages of failed tasks.
+    /// Read a resource's contents: commands, variables, output, files, and the messages of failed
+    /// tasks.
     Read,
     /// Hold, release, change, cancel, retry and delete a resource.
     Change,
@@ -35,7 +37,8 @@ pub enum Right {
     Operate,
 }
 
-/// Returns whether `who` has `right` on a resource of `owner`. An `owner` of `None` means that the account itself owns the resource.
+/// Returns whether `who` has `right` on a resource of `owner`. An `owner` of `None` means that the
+/// account itself owns the resource.
 pub fn may(who: &Who, right: Right, owner: Option<&Owner>, is_shared: bool) -> bool {
     match (who, right) {
         (Who::Operator, _) | (_, Right::Add | Right::See) => true,
@@ -84,10 +87,12 @@ impl Thing<'_> {
 /// The metadata key that a container's owner sets to share the container.
 pub const SHARE_CONTAINER: &str = "lote_share";
 
-/// Returns the message for a refused request: it names the resource's owner and says how to get access.
+/// Returns the message for a refused request: it names the resource's owner and says how to get
+/// access.
 pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> String {
     if right == Right::Operate {
-        return "Pools, nodes, certificates, priorities above 0 and how long jobs are kept are for operators: they have a key of the cluster's first account."
+        return "Pools, nodes, certificates, priorities above 0 and how long jobs are kept are \
+                for operators: they have a key of the cluster's first account."
             .to_owned();
     }
     let name = thing.name();
@@ -102,7 +107,9 @@ pub fn refusal(who: &Who, right: Right, thing: Thing, owner: Option<&Owner>) -> 
         Right::Read => {
             format!("{name} belongs to {whose} and is not shared. Ask {owner}: {}", thing.sharing())
         }
-        _ if owner == "an operator" => format!("{name} belongs to {whose}. Ask an operator to change it."),
+        _ if owner == "an operator" => {
+            format!("{name} belongs to {whose}. Ask an operator to change it.")
+        }
         _ => format!("{name} belongs to {whose}. Ask {owner} or an operator to change it."),
     }
 }
@@ -123,8 +130,16 @@ mod tests {
             (Change, true, false, false, false),
             (Operate, false, false, false, false),
         ] {
-            assert_eq!(may(&anna, right, Some(&Owner::named("anna")), false), own, "{right:?} of one's own");
-            assert_eq!(may(&anna, right, Some(&Owner::named("ben")), false), others, "{right:?} of others");
+            assert_eq!(
+                may(&anna, right, Some(&Owner::named("anna")), false),
+                own,
+                "{right:?} of one's own"
+            );
+            assert_eq!(
+                may(&anna, right, Some(&Owner::named("ben")), false),
+                others,
+                "{right:?} of others"
+            );
             assert_eq!(
                 may(&anna, right, Some(&Owner::named("ben")), true),
                 shared,
@@ -132,23 +147,38 @@ mod tests {
             );
             assert_eq!(may(&anna, right, None, false), of_account, "{right:?} of the account");
             let namesake = Owner { later_id: Some(1_002), ..Owner::named("anna") };
-            assert_eq!(may(&anna, right, Some(&namesake), false), others, "{right:?} of a namesake");
+            assert_eq!(
+                may(&anna, right, Some(&namesake), false),
+                others,
+                "{right:?} of a namesake"
+            );
             for owner in [None, Some(&Owner::named("anna"))] {
                 assert!(may(&Who::Operator, right, owner, false), "{right:?}");
-                assert_eq!(may(&Who::Account, right, owner, false), right != Change || owner.is_none());
+                assert_eq!(
+                    may(&Who::Account, right, owner, false),
+                    right != Change || owner.is_none()
+                );
             }
         }
     }
 
     #[test]
     fn refusals_name_the_owner_and_what_helps() {
-        let read = refusal(&Who::Account, Right::Read, Thing::Job("fit"), Some(&Owner::named("ben")));
+        let read =
+            refusal(&Who::Account, Right::Read, Thing::Job("fit"), Some(&Owner::named("ben")));
         assert_eq!(
             read,
-            "The job `fit` belongs to `ben` and is not shared. Ask `ben`: `lote job set fit --share true` shares it."
+            "The job `fit` belongs to `ben` and is not shared. Ask `ben`: `lote job set fit \
+             --share true` shares it."
         );
         let change = refusal(&Who::Account, Right::Change, Thing::Job("fit"), None);
-        assert_eq!(change, "The job `fit` belongs to the account itself. Ask an operator to change it.");
-        assert!(refusal(&Who::Account, Right::Operate, Thing::Cluster, None).contains("are for operators"));
+        assert_eq!(
+            change,
+            "The job `fit` belongs to the account itself. Ask an operator to change it."
+        );
+        assert!(
+            refusal(&Who::Account, Right::Operate, Thing::Cluster, None)
+                .contains("are for operators")
+        );
     }
 }

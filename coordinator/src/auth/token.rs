@@ -1,7 +1,9 @@
-//! Tokens that give a task access to its own job (`jobs-and-tasks.md` §9). A token is created when an attempt is sent to its node, and is
-//! signed with an account key. It is valid while that attempt is the task's latest and has not ended.
+//! Tokens that give a task access to its own job (`jobs-and-tasks.md` §9). A token is created when
+//! an attempt is sent to its node, and is signed with an account key. It is valid while that
+//! attempt is the task's latest and has not ended.
 //!
-//! `lote1.<account>.<job>.<task>.<attempt>.<MAC>`: four decimal numbers, and the HMAC-SHA256 of the preceding text in URL-safe base64.
+//! `lote1.<account>.<job>.<task>.<attempt>.<MAC>`: four decimal numbers, and the HMAC-SHA256 of the
+//! preceding text in URL-safe base64.
 
 use super::{sign, verifies};
 use crate::state::{Cluster, TaskPlace};

@@ -34,7 +34,8 @@ pub struct Parts<'a> {
     pub query: &'a str,
 }
 
-/// Splits a URL into its parts; `None` if the text is not a URL. Nothing is normalised: a name may hold `..`.
+/// Splits a URL into its parts; `None` if the text is not a URL. Nothing is normalised: a name may
+/// hold `..`.
 pub fn split(url: &str) -> Option<Parts<'_>> {
     let (scheme, rest) = url.split_once("://")?;
     let rest = rest.split('#').next().unwrap_or_default();
@@ -48,9 +49,14 @@ pub fn split(url: &str) -> Option<Parts<'_>> {
 
 /// Splits the raw path and only then decodes, so that `%2F` in a blob's name is a `/` of that name.
 ///
-/// A host name of the form `ACCOUNT.blob.DOMAIN` gives the account. Otherwise the first path segment is the account, if it matches the
-/// credentials or a known account. If it does not, the path starts with the container.
-pub fn locate(raw_path: &str, hints: Hints, is_account: impl Fn(&str) -> bool) -> Result<Address, NotText> {
+/// A host name of the form `ACCOUNT.blob.DOMAIN` gives the account. Otherwise the first path
+/// segment is the account, if it matches the credentials or a known account. If it does not, the
+/// path starts with the container.
+pub fn locate(
+    raw_path: &str,
+    hints: Hints,
+    is_account: impl Fn(&str) -> bool,
+) -> Result<Address, NotText> {
     let path = raw_path.strip_prefix('/').unwrap_or(raw_path);
     if let Some(account) = hints.host.and_then(account_of_host) {
         return within(account.to_owned(), path);
@@ -81,8 +87,8 @@ fn account_of_host(host: &str) -> Option<&str> {
     (rest.starts_with("blob.") && !account.is_empty()).then_some(account)
 }
 
-/// Whether the name is valid for a container: 3–63 characters of a–z, 0–9 and single `-`, beginning and ending with a letter or digit. The
-/// service's reserved names are valid too.
+/// Whether the name is valid for a container: 3–63 characters of a–z, 0–9 and single `-`, beginning
+/// and ending with a letter or digit. The service's reserved names are valid too.
 pub fn is_container_name(name: &str) -> bool {
     if matches!(name, "$root" | "$logs" | "$web") {
         return true;
@@ -142,7 +148,8 @@ mod tests {
         for good in ["abc", "a-b-c", "0123", "$root", &"a".repeat(63)] {
             assert!(is_container_name(good), "{good}");
         }
-        for bad in ["ab", "Abc", "a--b", "-abc", "abc-", "a_b", "a/b", "ä-ö-ü", &"a".repeat(64)] {
+        for bad in ["ab", "Abc", "a--b", "-abc", "abc-", "a_b", "a/b", "ä-ö-ü", &"a".repeat(64)]
+        {
             assert!(!is_container_name(bad), "{bad}");
         }
     }

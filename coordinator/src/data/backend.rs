@@ -1,4 +1,5 @@
-//! The Blob interface reaches the replicated state through this trait, so tests of the interface need no cluster.
+//! The Blob interface reaches the replicated state through this trait, so tests of the interface
+//! need no cluster.
 
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
@@ -31,21 +32,22 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the rights of the access token with this number.
     fn access(&self, account: AccountId, number: u64, now: Timestamp) -> Option<Rights>;
 
-    /// Calls `look` with the blob records. Keep `look` short, because no log entry is applied while it runs.
+    /// Calls `look` with the blob records. Keep `look` short, because no log entry is applied while
+    /// it runs.
     fn look(&self, look: &mut dyn FnMut(&Blobs));
 
     /// Waits until reads see every write acknowledged before this call.
     async fn linearize(&self) -> Result<(), Unavailable>;
 
-    /// Like [`Backend::linearize`], but also waits for unacknowledged writes in any member's Raft log. A write that is not applied when
-    /// this returns never will be.
+    /// Like [`Backend::linearize`], but also waits for unacknowledged writes in any member's Raft
+    /// log. A write that is not applied when this returns never will be.
     async fn settle(&self) -> Result<(), Unavailable>;
 
     /// Proposes an action, and waits until it is durable and applied.
     async fn propose(&self, account: AccountId, action: BlobAction) -> Result<Reply, Unavailable>;
 
-    /// Like [`Backend::propose`], for the output of an attempt on the host `peer`. Fails with `Fenced` if the attempt is no
-    /// longer current.
+    /// Like [`Backend::propose`], for the output of an attempt on the host `peer`. Fails with
+    /// `Fenced` if the attempt is no longer current.
     async fn propose_output(
         &self,
         account: AccountId,
@@ -109,7 +111,8 @@ impl Backend for Engine {
     }
 
     async fn settle(&self) -> Result<(), Unavailable> {
-        // Propose a no-op. Once it is applied, every earlier entry in any member's log is either applied or superseded.
+        // Propose a no-op. Once it is applied, every earlier entry in any member's log is either
+        // applied or superseded.
         let nothing = Action::VersionRaise { to: version::OLDEST, witnesses: Vec::new() };
         Engine::propose(self, keys::CLUSTER, nothing).await.map(drop)
     }

@@ -1,35 +1,43 @@
-//! Decides which chunks garbage collection may remove. Pure; [`super::upkeep`] lists, marks and removes.
+//! Decides which chunks garbage collection may remove. Pure; [`super::upkeep`] lists, marks and
+//! removes.
 //!
-//! An unreferenced chunk is first *condemned* (scheduled for removal). A later collection pass removes the chunk if it has stayed condemned
-//! for the whole grace period: no pass found a reference, and no write reused it. These rules make that safe
+//! An unreferenced chunk is first *condemned* (scheduled for removal). A later collection pass
+//! removes the chunk if it has stayed condemned for the whole grace period: no pass found a
+//! reference, and no write reused it. These rules make that safe
 //! (`docs/development/decisions/0010-upkeep-of-chunks.md`):
 //!
-//! * A write holds the store ([`lote_shared::chunks::store::Hold`]) before it writes or reuses its first chunk, and each such
-//!   chunk gets the current time. A chunk is condemned only if it is older than every open hold. So any write that used the chunk
-//!   has ended by then, and its record has a grace period to be applied.
-//! * References are marked after the chunks were listed, from a state with every acknowledged write ([`crate::engine`]
-//!   linearizes). A chunk that is reused between listing and removal is too young to be removed.
-//! * The holds of all coordinators count: another coordinator may have sent chunks here long ago, and not have proposed their
-//!   record yet.
-//! * When space is needed now, [`SOON_MS`] replaces the grace period ([`Pace::Soon`]). Every entry of any log must then be
-//!   applied before the marking, acknowledged or not.
-//! * File times come from the wall clock. If that clock jumps, the list of condemned chunks is dropped. No chunk is condemned
-//!   until all holds from before the jump have ended and a grace period has passed.
+//! * A write holds the store ([`lote_shared::chunks::store::Hold`]) before it writes or reuses its
+//!   first chunk, and each such chunk gets the current time. A chunk is condemned only if it is
+//!   older than every open hold. So any write that used the chunk has ended by then, and its record
+//!   has a grace period to be applied.
+//! * References are marked after the chunks were listed, from a state with every acknowledged write
+//!   ([`crate::engine`] linearizes). A chunk that is reused between listing and removal is too
+//!   young to be removed.
+//! * The holds of all coordinators count: another coordinator may have sent chunks here long ago,
+//!   and not have proposed their record yet.
+//! * When space is needed now, [`SOON_MS`] replaces the grace period ([`Pace::Soon`]). Every entry
+//!   of any log must then be applied before the marking, acknowledged or not.
+//! * File times come from the wall clock. If that clock jumps, the list of condemned chunks is
+//!   dropped. No chunk is condemned until all holds from before the jump have ended and a grace
+//!   period has passed.
 
 use super::upkeep::Clock;
 use lote_shared::chunks::ChunkId;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Maximum number of chunks scheduled for removal (condemned) at a time; the list then takes about 24 MiB. Further chunks wait for a later
-/// pass.
+/// Maximum number of chunks scheduled for removal (condemned) at a time; the list then takes about
+/// 24 MiB. Further chunks wait for a later pass.
 pub const CONDEMNED_MAX: usize = 512 * 1024;
-/// The shortened grace period, used when disk space is needed now. It is safe because a stalled connection is closed after 20 s, so a
-/// finished write's proposal reaches the log within this time or never.
+/// The shortened grace period, used when disk space is needed now. It is safe because a stalled
+/// connection is closed after 20 s, so a finished write's proposal reaches the log within this time
+/// or never.
 pub const SOON_MS: u64 = 30_000;
-/// Safety margin for file timestamps, which may be this much earlier than the write because kernels use a coarse clock.
+/// Safety margin for file timestamps, which may be this much earlier than the write because kernels
+/// use a coarse clock.
 pub const MARGIN_MS: u64 = 1_000;
-/// The wall clock has jumped if it drifts more than this from the monotonic clock between two readings.
+/// The wall clock has jumped if it drifts more than this from the monotonic clock between two
+/// readings.
 pub const JUMP_MS: u64 = 10_000;
 
 /// Half of a chunk's hash, which is enough to identify the chunk.
@@ -70,7 +78,8 @@ pub enum Pace {
     Soon,
 }
 
-/// The time limits for collecting one slice (a range of chunk folders). They are fixed before the slice's chunks are listed.
+/// The time limits for collecting one slice (a range of chunk folders). They are fixed before the
+/// slice's chunks are listed.
 #[derive(Debug, Clone, Copy)]
 pub struct Slice {
     began: Clock,
@@ -81,13 +90,15 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// Returns a copy with limits under which no chunk is removed. Chunks that are scheduled for removal stay scheduled.
+    /// Returns a copy with limits under which no chunk is removed. Chunks that are scheduled for
+    /// removal stay scheduled.
     #[must_use]
     pub fn sparing(self) -> Slice {
         Slice { grace_ms: u64::MAX, ..self }
     }
 
-    /// Whether these time limits are still valid, that is, the wall clock has not jumped. Checked again before each removal.
+    /// Whether these time limits are still valid, that is, the wall clock has not jumped. Checked
+    /// again before each removal.
     pub fn stands(&self, now: Clock) -> bool {
         !has_jumped(self.began, now)
     }
@@ -99,16 +110,19 @@ fn has_jumped(before: Clock, after: Clock) -> bool {
     (walled - passed).unsigned_abs() > u128::from(JUMP_MS)
 }
 
-/// When an unreferenced chunk was scheduled for removal. Both times are in ms of the monotonic clock.
+/// When an unreferenced chunk was scheduled for removal. Both times are in ms of the monotonic
+/// clock.
 #[derive(Debug, Clone, Copy)]
 struct Condemned {
     since_ms: u64,
-    /// When the mark phase that found the chunk unreferenced ended. The grace period for readers starts at this time; the grace period for
-    /// writers starts at `since_ms`, before the chunks were listed.
+    /// When the mark phase that found the chunk unreferenced ended. The grace period for readers
+    /// starts at this time; the grace period for writers starts at `since_ms`, before the chunks
+    /// were listed.
     marked_ms: u64,
 }
 
-/// The garbage collector's state: the unreferenced chunks that wait for the end of their grace period.
+/// The garbage collector's state: the unreferenced chunks that wait for the end of their grace
+/// period.
 #[derive(Debug)]
 pub struct Collector {
     grace_ms: u64,
@@ -131,8 +145,9 @@ impl Collector {
         }
     }
 
-    /// Starts collecting a range of chunk folders; `None` if nothing may be collected now. `oldest_hold_ms` is the age of the oldest
-    /// unfinished write on any coordinator. The caller must query that age after reading `now`, and before listing chunks.
+    /// Starts collecting a range of chunk folders; `None` if nothing may be collected now.
+    /// `oldest_hold_ms` is the age of the oldest unfinished write on any coordinator. The caller
+    /// must query that age after reading `now`, and before listing chunks.
     pub fn begin(&mut self, now: Clock, pace: Pace, oldest_hold_ms: Option<u64>) -> Option<Slice> {
         if self.last.is_some_and(|last| has_jumped(last, now)) {
             self.condemned.clear();
@@ -146,7 +161,8 @@ impl Collector {
             }
         }
         let least = match pace {
-            // Keep chunks younger than the grace period, in case a writer forgot to protect its chunks with a `Hold`.
+            // Keep chunks younger than the grace period, in case a writer forgot to protect its
+            // chunks with a `Hold`.
             Pace::Usual => self.grace_ms,
             Pace::Soon => 0,
         };
@@ -155,8 +171,8 @@ impl Collector {
         Some(Slice { began: now, limit_ms, grace_ms: self.grace_ms(pace) })
     }
 
-    /// Chooses the chunks to remove from a range of folders. `found` lists all chunks in these folders, and `marked` is when the mark phase
-    /// ended.
+    /// Chooses the chunks to remove from a range of folders. `found` lists all chunks in these
+    /// folders, and `marked` is when the mark phase ended.
     pub fn decide(
         &mut self,
         slice: Slice,
@@ -178,10 +194,13 @@ impl Collector {
             return Vec::new();
         }
         let mut removals = Vec::new();
-        for chunk in found.iter().filter(|chunk| !chunk.referenced && chunk.written_ms < slice.limit_ms) {
+        for chunk in
+            found.iter().filter(|chunk| !chunk.referenced && chunk.written_ms < slice.limit_ms)
+        {
             let now_ms = slice.began.monotonic_ms;
             let entry = before.get(&key(chunk.id)).filter(|entry| {
-                // Restart the grace period of a chunk that was reused after it was scheduled for removal.
+                // Restart the grace period of a chunk that was reused after it was scheduled for
+                // removal.
                 chunk.written_ms < self.wall_of(slice.began, entry.since_ms)
             });
             match entry {

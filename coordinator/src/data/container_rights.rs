@@ -1,4 +1,5 @@
-//! Applies the access rules ([`crate::auth::rights`]) to stored containers, for requests and for the files of tasks.
+//! Applies the access rules ([`crate::auth::rights`]) to stored containers, for requests and for
+//! the files of tasks.
 
 use super::backend::Backend;
 use crate::auth::rights::{Right, SHARE_CONTAINER, Who, may};
@@ -7,8 +8,9 @@ use lote_shared::model::{AccountId, Owner};
 
 /// Whether a person has a right to a container.
 pub fn allows(container: &Container, right: Right, person: &Owner) -> bool {
-    let shares =
-        |(name, value): &(String, String)| name == SHARE_CONTAINER && value.eq_ignore_ascii_case("true");
+    let shares = |(name, value): &(String, String)| {
+        name == SHARE_CONTAINER && value.eq_ignore_ascii_case("true")
+    };
     let is_shared = container.metadata.iter().any(shares);
     may(&Who::Person(person.clone()), right, container.owner().as_ref(), is_shared)
 }

@@ -1,8 +1,10 @@
 //! Tracks whether all files have enough copies, according to this coordinator's repair passes.
 //!
-//! No record says which coordinator holds a chunk. So after the set of coordinators that store chunks changes, the copies are unknown until
-//! a new pass of repair has ended. Once a pass has found all copies, that result holds until the next change, because a write is
-//! acknowledged only with its copies. The result is therefore stored in a small file next to the chunks, and survives a restart.
+//! No record says which coordinator holds a chunk. So after the set of coordinators that store
+//! chunks changes, the copies are unknown until a new pass of repair has ended. Once a pass has
+//! found all copies, that result holds until the next change, because a write is acknowledged only
+//! with its copies. The result is therefore stored in a small file next to the chunks, and survives
+//! a restart.
 
 use lote_shared::protocol::condition::Copies;
 use parking_lot::Mutex;
@@ -17,13 +19,15 @@ pub struct RepairCounts {
     pub missing: u64,
     /// The number of chunks with no copy.
     pub lost: u64,
-    /// The number of chunks that have enough copies only if an unresponsive coordinator holds a copy.
+    /// The number of chunks that have enough copies only if an unresponsive coordinator holds a
+    /// copy.
     pub unclear: u64,
 }
 
 /// Updates the status with the findings of a running or ended pass.
 fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> Copies {
-    let before = if before.keepers == keepers { before } else { Copies { keepers, ..Copies::default() } };
+    let before =
+        if before.keepers == keepers { before } else { Copies { keepers, ..Copies::default() } };
     let RepairCounts { missing, lost, unclear } = found;
     match (missing + lost, has_ended) {
         (0, true) if unclear == 0 => Copies { keepers, are_whole: true, missing: 0, lost: 0 },
@@ -39,7 +43,8 @@ fn next(before: Copies, keepers: u64, found: RepairCounts, has_ended: bool) -> C
     }
 }
 
-/// Combines the repair findings of all coordinators. `keepers` identifies the current set of coordinators that store chunks.
+/// Combines the repair findings of all coordinators. `keepers` identifies the current set of
+/// coordinators that store chunks.
 pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies {
     let current = known.into_iter().filter(|known| known.keepers == keepers && keepers != 0);
     let all = current.fold(Copies { keepers, ..Copies::default() }, |all, one| Copies {
@@ -51,11 +56,13 @@ pub fn together(known: impl IntoIterator<Item = Copies>, keepers: u64) -> Copies
     Copies { are_whole: all.are_whole && all.missing + all.lost == 0, ..all }
 }
 
-/// Whether all chunks have enough copies, according to this coordinator's repair passes. Clones share the status.
+/// Whether all chunks have enough copies, according to this coordinator's repair passes. Clones
+/// share the status.
 #[derive(Debug, Clone)]
 pub struct CopiesStatus {
     copies: Arc<Mutex<Copies>>,
-    /// The status file. After a repair pass has found all copies, the file holds a hash of the set of coordinators that stored chunks then.
+    /// The status file. After a repair pass has found all copies, the file holds a hash of the set
+    /// of coordinators that stored chunks then.
     note: Arc<Path>,
 }
 
@@ -128,7 +135,11 @@ mod tests {
             (some, found(0, 0, 0), true, WHOLE),
             (WHOLE, found(1, 0, 0), false, Copies { missing: 1, ..unknown }),
         ] {
-            assert_eq!(next(before, 7, found, has_ended), expected, "{before:?} {found:?} {has_ended}");
+            assert_eq!(
+                next(before, 7, found, has_ended),
+                expected,
+                "{before:?} {found:?} {has_ended}"
+            );
         }
     }
 

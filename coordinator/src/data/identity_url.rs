@@ -1,6 +1,8 @@
-//! The URL of a file with an `identityReference`. Such a URL is accessed with the pool's identity and needs no signature.
+//! The URL of a file with an `identityReference`. Such a URL is accessed with the pool's identity
+//! and needs no signature.
 //!
-//! The reference is stored as the URL's fragment, which HTTP clients never send. In messages to hosts, a signature replaces it.
+//! The reference is stored as the URL's fragment, which HTTP clients never send. In messages to
+//! hosts, a signature replaces it.
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 

@@ -1,8 +1,10 @@
-//! Tracks which other coordinators keep chunks, which only serve reads, and which may not leave yet.
+//! Tracks which other coordinators keep chunks, which only serve reads, and which may not leave
+//! yet.
 //!
-//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs go to the coordinators that stay. It may
-//! leave once a pass of repair has found no chunk that depends on it. [`Farewells`] carries that result from [`super::upkeep`] to the task
-//! that updates Raft's membership ([`crate::members::CoordinatorRoster`]).
+//! A leaving coordinator still serves chunks, but does not count as a copy. New chunks and repairs
+//! go to the coordinators that stay. It may leave once a pass of repair has found no chunk that
+//! depends on it. [`Farewells`] carries that result from [`super::upkeep`] to the task that updates
+//! Raft's membership ([`crate::members::CoordinatorRoster`]).
 
 use crate::state::Cluster;
 use crate::state::blobs::COPIES_DEFAULT;
@@ -18,19 +20,21 @@ pub struct Others {
     pub leaving: Vec<PeerId>,
     /// Whether this coordinator is leaving.
     pub own_leaves: bool,
-    /// The hash of the set of coordinators that store chunks ([`keepers`]), if the cluster state is known.
+    /// The hash of the set of coordinators that store chunks ([`keepers`]), if the cluster state is
+    /// known.
     pub keepers: u64,
 }
 
-/// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if there are no coordinators. The
-/// result of a pass of repair holds only while this hash is the same. The hash is stored and sent to other builds, so its formula
-/// must not change.
+/// A hash of the coordinators that keep chunks, and of how many copies each account wants; 0 if
+/// there are no coordinators. The result of a pass of repair holds only while this hash is the
+/// same. The hash is stored and sent to other builds, so its formula must not change.
 pub fn keepers(cluster: &Cluster) -> u64 {
     let mut numbers: Vec<u64> = cluster.staying().filter_map(|record| record.member).collect();
     if numbers.is_empty() {
         return 0;
     }
-    // Hashing member numbers is enough, because a number always identifies the same coordinator and disk.
+    // Hashing member numbers is enough, because a number always identifies the same coordinator and
+    // disk.
     numbers.sort_unstable();
     let mut hasher = blake3::Hasher::new();
     numbers.iter().for_each(|number| _ = hasher.update(&number.to_be_bytes()));
@@ -57,7 +61,8 @@ impl From<Vec<PeerId>> for Others {
     }
 }
 
-/// How many chunks depended on each leaving coordinator in the last pass of repair. Clones share the counts.
+/// How many chunks depended on each leaving coordinator in the last pass of repair. Clones share
+/// the counts.
 #[derive(Debug, Clone, Default)]
 pub struct Farewells(Arc<Mutex<BTreeMap<PeerId, u64>>>);
 
@@ -67,7 +72,8 @@ impl Farewells {
         *self.0.lock() = needed;
     }
 
-    /// Returns how many chunks still depend on the leaving coordinator `peer`; `None` if no repair pass has counted them yet.
+    /// Returns how many chunks still depend on the leaving coordinator `peer`; `None` if no repair
+    /// pass has counted them yet.
     pub fn needed(&self, peer: PeerId) -> Option<u64> {
         self.0.lock().get(&peer).copied()
     }

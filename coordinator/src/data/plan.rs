@@ -1,18 +1,22 @@
-//! Decides which host pulls a file from which source. Pure: it takes requests and the time, and returns ranked sources.
+//! Decides which host pulls a file from which source. Pure: it takes requests and the time, and
+//! returns ranked sources.
 //!
-//! For each content, the plan knows the hosts that want it and how much each has. A host pulls from one source at a time, and
-//! passes data on while it still receives. So a file reaches many hosts along a chain, and each new host joins the chain's end.
-//! The coordinator uploads the file about once, and the last host finishes a few units after the first.
+//! For each content, the plan knows the hosts that want it and how much each has. A host pulls from
+//! one source at a time, and passes data on while it still receives. So a file reaches many hosts
+//! along a chain, and each new host joins the chain's end. The coordinator uploads the file about
+//! once, and the last host finishes a few units after the first.
 //!
 //! ```text
 //!   coordinator ─► h1 ─► h2 ─► h3 …        the tail is free; so is a finished host without a child
 //! ```
 //!
-//! The rules for a source, in order: it has not failed this host and is not banned; it does not depend on this host; a source
-//! without a child comes before one with a child; a source with more data comes first; the coordinator comes last, unless no host
-//! is free. So a host that loses its source gets that source's parent, and the chain closes.
+//! The rules for a source, in order: it has not failed this host and is not banned; it does not
+//! depend on this host; a source without a child comes before one with a child; a source with more
+//! data comes first; the coordinator comes last, unless no host is free. So a host that loses its
+//! source gets that source's parent, and the chain closes.
 //!
-//! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to a new leader.
+//! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to
+//! a new leader.
 
 use crate::scheduling::locality::Holders;
 use crate::scheduling::near::HOLDERS_MAX;
@@ -21,7 +25,8 @@ use lote_shared::network::PeerId;
 use lote_shared::protocol::swarm::Trouble;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of files (distinct contents) in the plan. The least recently requested file is evicted first.
+/// Maximum number of files (distinct contents) in the plan. The least recently requested file is
+/// evicted first.
 pub const CONTENTS_MAX: usize = 4_096;
 /// Maximum number of hosts tracked per file. Further hosts pull from the coordinator.
 pub const HOSTS_MAX: usize = 4_096;
@@ -46,7 +51,8 @@ struct Holder {
     parent: Option<Source>,
     /// Sources from which this host failed to pull.
     failed: BTreeSet<PeerId>,
-    /// Whether the host may serve as a source. False once the host was reported to be dead or to lack the content.
+    /// Whether the host may serve as a source. False once the host was reported to be dead or to
+    /// lack the content.
     is_good: bool,
 }
 
@@ -73,14 +79,15 @@ impl Holders for DistributionPlan {
 
     fn of(&self, content: ChunkId) -> Vec<(String, u64)> {
         let holders = self.contents.get(&content).into_iter().flat_map(|content| &content.holders);
-        let holders = holders.filter(|(_, holder)| holder.is_good && holder.have > 0).take(HOLDERS_MAX);
+        let holders =
+            holders.filter(|(_, holder)| holder.is_good && holder.have > 0).take(HOLDERS_MAX);
         holders.map(|(peer, holder)| (peer.to_string(), holder.have)).collect()
     }
 }
 
 impl DistributionPlan {
-    /// Records that a host wants this content and already holds `have` bytes. Returns the host's sources, best first and the coordinator
-    /// last.
+    /// Records that a host wants this content and already holds `have` bytes. Returns the host's
+    /// sources, best first and the coordinator last.
     pub fn want(
         &mut self,
         now_ms: u64,
@@ -104,7 +111,8 @@ impl DistributionPlan {
             return vec![Source::Coordinator];
         }
         let have = have.min(known.length);
-        let fresh = || Holder { number, have, parent: None, failed: BTreeSet::new(), is_good: true };
+        let fresh =
+            || Holder { number, have, parent: None, failed: BTreeSet::new(), is_good: true };
         let holder = known.holders.entry(host).or_insert_with(fresh);
         // The new report replaces the old one, because the host may have lost its cache.
         (holder.have, holder.is_good) = (have, true);
@@ -136,7 +144,9 @@ impl DistributionPlan {
                 }
                 holder.failed.insert(source);
             }
-            if let Some(accused) = known.holders.get_mut(&source).filter(|_| why == Trouble::Missing) {
+            if let Some(accused) =
+                known.holders.get_mut(&source).filter(|_| why == Trouble::Missing)
+            {
                 accused.is_good = false;
             }
             if why == Trouble::Lying {
@@ -182,8 +192,8 @@ impl DistributionPlan {
         holder.filter(|holder| holder.is_good).map_or(0, |holder| holder.have)
     }
 
-    /// Whether the host recently sent wrong bytes. A banned host is no source, and pulls from the coordinator only if no host can
-    /// serve it.
+    /// Whether the host recently sent wrong bytes. A banned host is no source, and pulls from the
+    /// coordinator only if no host can serve it.
     pub fn is_banned(&self, now_ms: u64, host: PeerId) -> bool {
         is_banned(&self.banned, now_ms, host)
     }
@@ -205,7 +215,8 @@ impl DistributionPlan {
         });
         let complete = |holder: &Holder| holder.have >= known.length;
         let dependents = known.dependents(host);
-        let independent = usable.filter(|(peer, holder)| complete(holder) || !dependents.contains(peer));
+        let independent =
+            usable.filter(|(peer, holder)| complete(holder) || !dependents.contains(peer));
         let mut ranked: Vec<_> = independent
             .map(|(peer, holder)| {
                 let source = Source::Host(*peer);
@@ -214,10 +225,12 @@ impl DistributionPlan {
             .collect();
         ranked.sort_unstable();
         let seed = children(Source::Coordinator);
-        // Prefer a host as the source, unless that host is busier than the coordinator. A banned host pulls from another host whenever
-        // possible, so that it ends up at the end of the chain and delays no other host.
+        // Prefer a host as the source, unless that host is busier than the coordinator. A banned
+        // host pulls from another host whenever possible, so that it ends up at the end of the
+        // chain and delays no other host.
         let is_served_last = is_banned(host);
-        let first_is_host = ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
+        let first_is_host =
+            ranked.first().is_some_and(|(children, ..)| is_served_last || *children <= seed);
         let mut sources: Vec<Source> =
             ranked.iter().map(|(_, _, _, source)| *source).take(1 + ALTERNATIVES).collect();
         if first_is_host {
@@ -240,8 +253,8 @@ fn is_banned(banned: &BTreeMap<PeerId, u64>, now_ms: u64, host: PeerId) -> bool 
 }
 
 impl Content {
-    /// Finds the hosts whose chain of sources leads to `on`, or to no source. Each host is visited once, because chains of a
-    /// thousand hosts are common.
+    /// Finds the hosts whose chain of sources leads to `on`, or to no source. Each host is visited
+    /// once, because chains of a thousand hosts are common.
     fn dependents(&self, on: PeerId) -> BTreeSet<PeerId> {
         let mut depends = BTreeMap::from([(on, true)]);
         for host in self.holders.keys() {

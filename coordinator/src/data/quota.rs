@@ -1,10 +1,12 @@
 //! Holds each person to the storage limit before a write is proposed.
 //!
-//! Ordinary files count with their lengths. Snapshots and results (*trees*) count with their distinct chunks, which only the chunk store
-//! knows. Chunks are counted only for a person whose lengths add up to more than the limit.
+//! Ordinary files count with their lengths. Snapshots and results (*trees*) count with their
+//! distinct chunks, which only the chunk store knows. Chunks are counted only for a person whose
+//! lengths add up to more than the limit.
 //!
-//! A tree on its way holds a [`Reservation`], so that concurrent writes do not all take the same room. Coordinators do not know each
-//! other's reservations: writes through several of them at the same moment can exceed the limit, and later writes are then refused.
+//! A tree on its way holds a [`Reservation`], so that concurrent writes do not all take the same
+//! room. Coordinators do not know each other's reservations: writes through several of them at the
+//! same moment can exceed the limit, and later writes are then refused.
 
 mod tally;
 
@@ -21,7 +23,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tally::Tally;
 
-/// The least time between two searches for a person's unused trees, because each search reads all jobs.
+/// The least time between two searches for a person's unused trees, because each search reads all
+/// jobs.
 const FREE_EVERY: Duration = Duration::from_secs(5);
 
 pub struct StorageQuota {
@@ -70,8 +73,13 @@ impl StorageQuota {
         self.measure(payer, &mut *self.ledger(payer).lock().await, &[], None).await
     }
 
-    /// Admits an action whose content is in the chunk store. Keep the reservation until the action is applied.
-    pub async fn admit(&self, account: AccountId, action: &BlobAction) -> Result<Reservation, Refusal> {
+    /// Admits an action whose content is in the chunk store. Keep the reservation until the action
+    /// is applied.
+    pub async fn admit(
+        &self,
+        account: AccountId,
+        action: &BlobAction,
+    ) -> Result<Reservation, Refusal> {
         let action = if let BlobAction::Holding { action, .. } = action { action } else { action };
         let write = self.engine.read(|cluster| {
             let (container, growth) = cluster.blobs().growth(account, action)?;
@@ -105,7 +113,8 @@ impl StorageQuota {
         length: u64,
     ) -> Result<Reservation, Refusal> {
         let found = self.engine.read(|cluster| {
-            let person = cluster.blobs().container(account, container).ok()?.owner_name()?.to_owned();
+            let person =
+                cluster.blobs().container(account, container).ok()?.owner_name()?.to_owned();
             Some((Payer { account, person }, cluster.blobs().bytes_under(account, container, blob)))
         });
         let Some((payer, replaced)) = found else { return Ok(Reservation::default()) };
@@ -123,8 +132,9 @@ impl StorageQuota {
         addition: Addition,
         replaced: Replaced<'_>,
     ) -> Result<Reservation, Refusal> {
-        let is_limited =
-            self.engine.read(|cluster| cluster.limits_storage() && cluster.counts_distinct_chunks());
+        let is_limited = self
+            .engine
+            .read(|cluster| cluster.limits_storage() && cluster.counts_distinct_chunks());
         if !is_limited || addition.length() == 0 {
             return Ok(Reservation::default());
         }
@@ -155,12 +165,14 @@ impl StorageQuota {
         replaced: Replaced<'_>,
     ) -> Result<(), Refusal> {
         let check = |bytes| self.engine.read(|cluster| cluster.check_storage(&payer.person, bytes));
-        // Read the reservations before the state, so that a write that is applied in between is not missed.
+        // Read the reservations before the state, so that a write that is applied in between is not
+        // missed.
         let reserved: Vec<Addition> =
             ledger.reserved.iter().filter_map(|one| Some(*one.upgrade()?)).collect();
         let additions = [&reserved[..], &[addition]].concat();
 
-        let stored = self.engine.read(|cluster| cluster.blobs().bytes_of(payer.account, &payer.person));
+        let stored =
+            self.engine.read(|cluster| cluster.blobs().bytes_of(payer.account, &payer.person));
         if check(additions.iter().map(Addition::length).fold(stored, u64::saturating_add)).is_ok() {
             return Ok(());
         }
@@ -188,7 +200,10 @@ impl StorageQuota {
             if !cluster.counts_distinct_chunks() {
                 return (blobs.bytes_of(*account, person), Vec::new());
             }
-            (blobs.file_bytes_of(*account, person), blobs.tree_contents_of(*account, person, replaced))
+            (
+                blobs.file_bytes_of(*account, person),
+                blobs.tree_contents_of(*account, person, replaced),
+            )
         });
         for addition in additions {
             match addition {
@@ -200,7 +215,8 @@ impl StorageQuota {
         let in_full = trees.iter().map(|tree| tree.length).fold(0, u64::saturating_add);
         let store = self.chunks.clone();
         let mut tally = std::mem::take(&mut ledger.tally);
-        let counted = tokio::task::spawn_blocking(move || (tally.measure(&store, &trees), tally)).await;
+        let counted =
+            tokio::task::spawn_blocking(move || (tally.measure(&store, &trees), tally)).await;
         let (distinct, tally) = counted.unwrap_or_else(|_| (in_full, Tally::default()));
         ledger.tally = tally;
         bytes.saturating_add(distinct)

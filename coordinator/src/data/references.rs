@@ -1,4 +1,5 @@
-//! Visits every chunk that the cluster state refers to, including chunks that hold chunk lists. Reads the blob records in batches.
+//! Visits every chunk that the cluster state refers to, including chunks that hold chunk lists.
+//! Reads the blob records in batches.
 
 use crate::data::backend::Backend;
 use crate::state::blobs::{ManifestCursor, Referred};
@@ -16,14 +17,16 @@ pub enum Error {
     Stopping,
     /// A blob's chunk list cannot be read, so the blob's chunks are unknown.
     #[error(
-        "a list of chunks of blob `{blob}` in container `{container}` of account `{account}` is nowhere to be had; upload \
-         the blob again or delete it, for nothing is collected until then ({source})"
+        "a list of chunks of blob `{blob}` in container `{container}` of account `{account}` is \
+         nowhere to be had; upload the blob again or delete it, for nothing is collected until \
+         then ({source})"
     )]
     List { account: String, container: Arc<str>, blob: Arc<str>, source: chunks::Error },
 }
 
-/// Calls `each` once for every reference to a chunk, with the number of copies that the chunk needs. `unreadable` decides whether
-/// to continue after a list of chunks that no coordinator has. Blocks.
+/// Calls `each` once for every reference to a chunk, with the number of copies that the chunk
+/// needs. `unreadable` decides whether to continue after a list of chunks that no coordinator has.
+/// Blocks.
 pub fn for_each(
     backend: &dyn Backend,
     store: &ChunkStore,
@@ -63,14 +66,19 @@ mod tests {
         rig.create("cont").await;
         for blob in ["whole", "broken"] {
             let content = blob.repeat(500_000);
-            assert_eq!(rig.put(&format!("/acct/cont/{blob}"), &[], content.as_bytes()).await.status, 201);
+            assert_eq!(
+                rig.put(&format!("/acct/cont/{blob}"), &[], content.as_bytes()).await.status,
+                201
+            );
         }
         let backend = &*rig.api.storage.backend;
-        let content = backend.read(|blobs| blobs.blob(AccountId(1), "cont", "broken").unwrap().content);
+        let content =
+            backend.read(|blobs| blobs.blob(AccountId(1), "cont", "broken").unwrap().content);
         let (list, _) = content.unwrap().list().unwrap();
         std::fs::remove_file(rig.api.storage.chunks.path(list)).unwrap();
-        let error =
-            for_each(backend, &rig.api.storage.chunks, &|| false, Err, |_, _| {}).unwrap_err().to_string();
+        let error = for_each(backend, &rig.api.storage.chunks, &|| false, Err, |_, _| {})
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("blob `broken` in container `cont` of account `acct`"), "{error}");
     }
 }

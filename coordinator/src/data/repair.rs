@@ -1,9 +1,10 @@
-//! Decides which coordinator copies a chunk that has too few copies. Pure; [`super::upkeep`] does the I/O.
+//! Decides which coordinator copies a chunk that has too few copies. Pure; [`super::upkeep`] does
+//! the I/O.
 //!
-//! No record says which coordinator holds a chunk. So each coordinator asks the others about every referenced chunk, and all
-//! apply the same rule: the chunk's hash ranks the reachable coordinators that lack it, and the first ones copy it. A
-//! disagreement only makes a harmless extra copy. Leaving coordinators are asked too: their copy does not count, but may be the
-//! only one.
+//! No record says which coordinator holds a chunk. So each coordinator asks the others about every
+//! referenced chunk, and all apply the same rule: the chunk's hash ranks the reachable coordinators
+//! that lack it, and the first ones copy it. A disagreement only makes a harmless extra copy.
+//! Leaving coordinators are asked too: their copy does not count, but may be the only one.
 
 use lote_shared::chunks::ChunkId;
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use std::collections::BTreeMap;
 pub enum Holding {
     Holds,
     Lacks,
-    /// The coordinator did not answer, but does not count as gone yet. It is assumed to hold its copies.
+    /// The coordinator did not answer, but does not count as gone yet. It is assumed to hold its
+    /// copies.
     Silent,
 }
 
@@ -35,18 +37,27 @@ fn preference(id: ChunkId, peer: &[u8]) -> u64 {
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Decides how to repair a chunk that needs `copies` copies (at most one per coordinator). `said` holds the answer of each of `peers`, this
-/// coordinator included, and `leaving` holds the answers of leaving coordinators. The caller omits coordinators that count as gone.
-pub fn judge(id: ChunkId, copies: u8, peers: &[&[u8]], said: &[Holding], leaving: &[Holding]) -> Verdict {
+/// Decides how to repair a chunk that needs `copies` copies (at most one per coordinator). `said`
+/// holds the answer of each of `peers`, this coordinator included, and `leaving` holds the answers
+/// of leaving coordinators. The caller omits coordinators that count as gone.
+pub fn judge(
+    id: ChunkId,
+    copies: u8,
+    peers: &[&[u8]],
+    said: &[Holding],
+    leaving: &[Holding],
+) -> Verdict {
     let count = |what: Holding| said.iter().filter(|holding| **holding == what).count();
     let holding = count(Holding::Holds);
     let silent = count(Holding::Silent);
     if holding == 0 && !leaving.contains(&Holding::Holds) {
-        // Report the chunk as lost only if all coordinators answered, because an unresponsive coordinator may hold it.
+        // Report the chunk as lost only if all coordinators answered, because an unresponsive
+        // coordinator may hold it.
         let is_known = silent == 0 && !leaving.contains(&Holding::Silent);
         return if is_known { Verdict::Lost } else { Verdict::Unknown };
     }
-    // Make at least one copy if only leaving coordinators are known to hold the chunk, even if an unresponsive coordinator may hold it too.
+    // Make at least one copy if only leaving coordinators are known to hold the chunk, even if an
+    // unresponsive coordinator may hold it too.
     let least = usize::from(holding == 0);
     let missing = peers.len().min(usize::from(copies)).saturating_sub(holding + silent).max(least);
     if missing == 0 {
@@ -68,7 +79,8 @@ pub fn is_needed(verdict: &Verdict, said: Holding) -> bool {
     }
 }
 
-/// Records when each coordinator stopped answering, in ms of the monotonic clock. A coordinator that stays silent too long counts as gone.
+/// Records when each coordinator stopped answering, in ms of the monotonic clock. A coordinator
+/// that stays silent too long counts as gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Silence<P> {
     since: BTreeMap<P, u64>,
@@ -90,7 +102,8 @@ impl<P: Ord + Copy> Silence<P> {
         self.since.remove(&peer);
     }
 
-    /// Records that `peer` did not answer. Returns whether it has been silent for `max_ms`, and so counts as gone.
+    /// Records that `peer` did not answer. Returns whether it has been silent for `max_ms`, and so
+    /// counts as gone.
     pub fn is_gone(&mut self, peer: P, now_ms: u64, max_ms: u64) -> bool {
         let since = *self.since.entry(peer).or_insert(now_ms);
         now_ms.saturating_sub(since) >= max_ms
@@ -147,8 +160,8 @@ mod tests {
     #[test]
     fn whoever_leaves_is_a_source_and_no_copy() {
         let peers: [&[u8]; 2] = [b"a", b"b"];
-        // Columns: the answers of two staying coordinators, the answer of a leaving one, copies wanted, copies made, and whether
-        // the leaving one must wait.
+        // Columns: the answers of two staying coordinators, the answer of a leaving one, copies
+        // wanted, copies made, and whether the leaving one must wait.
         for (said, leaving, copies, made, needed) in [
             ([Holds, Holds], Holds, 2, 0, false),
             ([Holds, Lacks], Holds, 2, 1, true),
@@ -159,7 +172,8 @@ mod tests {
             // Repair does not rely on a silent coordinator.
             ([Lacks, Silent], Holds, 1, 1, true),
             ([Holds, Silent], Holds, 2, 0, false),
-            // If the leaving coordinator does not answer, only chunks that may exist nowhere else delay its removal.
+            // If the leaving coordinator does not answer, only chunks that may exist nowhere else
+            // delay its removal.
             ([Holds, Lacks], Silent, 2, 1, false),
             ([Lacks, Lacks], Silent, 2, 0, true),
             ([Lacks, Silent], Silent, 2, 0, true),
@@ -190,7 +204,8 @@ mod tests {
         let peers: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
         let mut made = [0; 5];
         for n in 0..4_000 {
-            let Verdict::Copy(who) = judge(id(n), 2, &peers, &[Holds, Lacks, Lacks, Lacks, Lacks], &[])
+            let Verdict::Copy(who) =
+                judge(id(n), 2, &peers, &[Holds, Lacks, Lacks, Lacks, Lacks], &[])
             else {
                 panic!("a copy is missing");
             };

@@ -1,11 +1,13 @@
-//! Replicates content: chunks are sent to other coordinators before a record that names them is proposed, and fetched from the others where
-//! they are missing (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
+//! Replicates content: chunks are sent to other coordinators before a record that names them is
+//! proposed, and fetched from the others where they are missing
+//! (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 8).
 //!
-//! A write is acknowledged once its chunks are durable on as many coordinators as its account asks for (2 by default), or on all
-//! if there are fewer. With one coordinator, this module does nothing. If no other coordinator can be reached, the write is
-//! refused as busy, because one lost disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
-//! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving coordinators are read from, but get
-//! no chunks.
+//! A write is acknowledged once its chunks are durable on as many coordinators as its account asks
+//! for (2 by default), or on all if there are fewer. With one coordinator, this module does
+//! nothing. If no other coordinator can be reached, the write is refused as busy, because one lost
+//! disk would lose it. No record says which coordinators hold a chunk, so a reader asks them in
+//! turn. A commit that reuses old content sends the others the chunks that they lack. Leaving
+//! coordinators are read from, but get no chunks.
 
 use super::others::{Others, Roll};
 use lote_shared::chunks::fetch::{self, Client};
@@ -21,7 +23,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Maximum number of concurrent requests: half of the number that a peer accepts. Each request holds one chunk in memory.
+/// Maximum number of concurrent requests: half of the number that a peer accepts. Each request
+/// holds one chunk in memory.
 const CONVERSATIONS_MAX: usize = 8;
 /// How long a write waits for a free request slot.
 const TURN_WITHIN: Duration = Duration::from_secs(20);
@@ -36,8 +39,8 @@ pub enum Error {
     #[error("too much content waits to be copied to another coordinator")]
     Busy,
     #[error(
-        "{missing} copies of the content could not be made; of the {others} other coordinators too few can be \
-         reached and have room"
+        "{missing} copies of the content could not be made; of the {others} other coordinators \
+         too few can be reached and have room"
     )]
     TooFew { missing: usize, others: usize },
 }
@@ -98,8 +101,8 @@ impl Replicas {
         (self.others)().all().contains(&peer)
     }
 
-    /// Puts connected peers first, because they answer or fail at once. A frozen coordinator stays connected, so peers that
-    /// failed last time come after the rest.
+    /// Puts connected peers first, because they answer or fail at once. A frozen coordinator stays
+    /// connected, so peers that failed last time come after the rest.
     fn in_order(&self, mut others: Vec<PeerId>) -> Vec<PeerId> {
         let connected = self.network.connected();
         let failing = self.failing.lock();
@@ -116,9 +119,14 @@ impl Replicas {
         }
     }
 
-    /// Replicates content from this coordinator's disk until `copies` coordinators hold each chunk, or all of them in a smaller cluster.
-    /// Coordinators that are leaving the cluster do not count.
-    pub async fn secure(&self, store: &ChunkStore, content: &Manifest, copies: u8) -> Result<(), Error> {
+    /// Replicates content from this coordinator's disk until `copies` coordinators hold each chunk,
+    /// or all of them in a smaller cluster. Coordinators that are leaving the cluster do not count.
+    pub async fn secure(
+        &self,
+        store: &ChunkStore,
+        content: &Manifest,
+        copies: u8,
+    ) -> Result<(), Error> {
         let known = (self.others)();
         let here = usize::from(!known.own_leaves);
         let others = self.in_order(known.staying);
@@ -133,7 +141,9 @@ impl Replicas {
             self.remember(*peer, &given);
             match given {
                 Ok(()) => missing -= 1,
-                Err(error) => tracing::warn!(%peer, %error, "could not copy content to another coordinator"),
+                Err(error) => {
+                    tracing::warn!(%peer, %error, "could not copy content to another coordinator")
+                }
             }
             if missing == 0 {
                 return Ok(());
@@ -142,7 +152,12 @@ impl Replicas {
         Err(Error::TooFew { missing, others: others.len() })
     }
 
-    async fn give(&self, peer: PeerId, store: &ChunkStore, content: &Manifest) -> Result<(), Trouble> {
+    async fn give(
+        &self,
+        peer: PeerId,
+        store: &ChunkStore,
+        content: &Manifest,
+    ) -> Result<(), Trouble> {
         let mut client = self.open(peer).await?;
         client.give(store, content).await?;
         client.keep().await?;
@@ -152,7 +167,8 @@ impl Replicas {
 
     async fn open(&self, peer: PeerId) -> Result<Client<Patient>, Trouble> {
         let open = self.network.open(peer, Protocol::Data);
-        let stream = tokio::time::timeout(OPEN_WITHIN, open).await.unwrap_or(Err(OpenError::Timeout))?;
+        let stream =
+            tokio::time::timeout(OPEN_WITHIN, open).await.unwrap_or(Err(OpenError::Timeout))?;
         Ok(Client::new(Patient::new(stream, IDLE)))
     }
 

@@ -42,22 +42,26 @@ impl Storage {
         Storage { backend, chunks, clock: Arc::new(clock), replicas: None, quota: None }
     }
 
-    /// Adds the other coordinators. Content is copied there before its commit, and missing chunks are read from there.
+    /// Adds the other coordinators. Content is copied there before its commit, and missing chunks
+    /// are read from there.
     #[must_use]
     pub fn with_replicas(self, replicas: Replicas) -> Storage {
         let chunks = self.chunks.with_elsewhere(Arc::new(replicas.clone()));
         Storage { chunks, replicas: Some(replicas), ..self }
     }
 
-    /// Holds people to their storage limit. Call this after [`Storage::with_replicas`], because chunk lists may be on other coordinators.
+    /// Holds people to their storage limit. Call this after [`Storage::with_replicas`], because
+    /// chunk lists may be on other coordinators.
     #[must_use]
     pub fn with_quota(self, engine: Engine) -> Storage {
         Storage { quota: Some(Arc::new(StorageQuota::new(engine, self.chunks.clone()))), ..self }
     }
 
-    /// Proposes an action whose content is already durable here. Makes as many copies of the content as the account asks for, both before
-    /// and after the commit: a coordinator with a copy may be replaced before the record exists, and the following repair may miss the
-    /// record. `producer` names the attempt that wrote the content, and its host. An abandoned attempt is refused as `Fenced`.
+    /// Proposes an action whose content is already durable here. Makes as many copies of the
+    /// content as the account asks for, both before and after the commit: a coordinator with a copy
+    /// may be replaced before the record exists, and the following repair may miss the record.
+    /// `producer` names the attempt that wrote the content, and its host. An abandoned attempt is
+    /// refused as `Fenced`.
     pub async fn propose(
         &self,
         account: AccountId,
@@ -78,7 +82,9 @@ impl Storage {
         self.secure(account, &contents).await?;
         let reply = match producer {
             None => self.backend.propose(account, action).await?,
-            Some((producer, peer)) => self.backend.propose_output(account, producer, peer, action).await?,
+            Some((producer, peer)) => {
+                self.backend.propose_output(account, producer, peer, action).await?
+            }
         };
         if reply.is_ok() && self.others() != keepers {
             self.secure(account, &contents).await?;
@@ -90,7 +96,11 @@ impl Storage {
         self.replicas.as_ref().map(Replicas::others)
     }
 
-    async fn secure(&self, account: AccountId, contents: &[Manifest]) -> Result<(), replicas::Error> {
+    async fn secure(
+        &self,
+        account: AccountId,
+        contents: &[Manifest],
+    ) -> Result<(), replicas::Error> {
         let Some(replicas) = &self.replicas else { return Ok(()) };
         let copies = self.backend.read(|blobs| blobs.copies(account)).unwrap_or(COPIES_DEFAULT);
         for content in contents {

@@ -1,7 +1,8 @@
-//! The coordinator's side of `/lote/swarm/1`. The coordinator tells each host where to download a file from ([`super::plan`] decides), and
-//! serves chunks to the hosts whose source it is.
+//! The coordinator's side of `/lote/swarm/1`. The coordinator tells each host where to download a
+//! file from ([`super::plan`] decides), and serves chunks to the hosts whose source it is.
 //!
-//! The coordinator tracks only connected hosts. A false report does no harm, because each receiver verifies the bytes that it pulls.
+//! The coordinator tracks only connected hosts. A false report does no harm, because each receiver
+//! verifies the bytes that it pulls.
 
 use super::plan::{DistributionPlan, HOSTS_MAX, Source};
 use crate::clock;
@@ -23,8 +24,9 @@ use tokio::sync::broadcast::error::RecvError;
 
 /// Maximum number of concurrent pulls. Each holds one chunk in memory.
 const PULLS_MAX: usize = 512;
-/// The coordinator serves at most this many swarm streams at once. A stream on which a host asks for sources stays open for the whole
-/// download but costs almost nothing, so the limit allows one for every host in addition to the pulls.
+/// The coordinator serves at most this many swarm streams at once. A stream on which a host asks
+/// for sources stays open for the whole download but costs almost nothing, so the limit allows one
+/// for every host in addition to the pulls.
 const CONVERSATIONS_MAX: usize = HOSTS_MAX + PULLS_MAX;
 
 #[derive(Debug, Default)]
@@ -42,7 +44,8 @@ pub struct Swarm {
     pulls: Arc<Semaphore>,
 }
 
-/// How much of each large content the hosts have reported to this coordinator. Clones share the data.
+/// How much of each large content the hosts have reported to this coordinator. Clones share the
+/// data.
 #[derive(Debug, Clone, Default)]
 pub struct Holdings(Arc<Mutex<State>>);
 
@@ -57,7 +60,8 @@ impl Holders for Holdings {
 }
 
 impl Swarm {
-    /// Creates the service that distributes the files in `store`. The store may fetch missing chunks from other coordinators.
+    /// Creates the service that distributes the files in `store`. The store may fetch missing
+    /// chunks from other coordinators.
     pub fn new(store: ChunkStore, holdings: Holdings) -> Swarm {
         Swarm { state: holdings.0, store, pulls: Arc::new(Semaphore::new(PULLS_MAX)) }
     }
@@ -119,7 +123,8 @@ impl Swarm {
             Some(Request::Want { content, length, have, addresses }) => {
                 self.learn(peer, addresses);
                 let mut is_done = false;
-                let sources = self.with_plan(|plan, now_ms| plan.want(now_ms, content, length, peer, have));
+                let sources =
+                    self.with_plan(|plan, now_ms| plan.want(now_ms, content, length, peer, have));
                 let told = self.tell(stream, &sources).await;
                 let outcome = match told {
                     Ok(()) => self.follow(peer, stream, content, &mut is_done).await,
@@ -132,9 +137,18 @@ impl Swarm {
             }
             Some(request) => {
                 let Ok(_place) = self.pulls.acquire().await else { return Ok(()) };
-                // Pass an empty `Arriving`: unlike a host, the coordinator does not forward chunks that it is still receiving.
+                // Pass an empty `Arriving`: unlike a host, the coordinator does not forward chunks
+                // that it is still receiving.
                 let gives = || !self.with_plan(|plan, now_ms| plan.is_banned(now_ms, peer));
-                serve_pulls(stream, &self.store, &Arriving::default(), &Rate::default(), gives, request).await
+                serve_pulls(
+                    stream,
+                    &self.store,
+                    &Arriving::default(),
+                    &Rate::default(),
+                    gives,
+                    request,
+                )
+                .await
             }
         }
     }
@@ -149,7 +163,9 @@ impl Swarm {
     ) -> Result<(), StreamError> {
         while let Some(request) = data::receive::<Request>(stream).await? {
             match request {
-                Request::Progress { have } => self.with_plan(|plan, _| plan.progress(content, peer, have)),
+                Request::Progress { have } => {
+                    self.with_plan(|plan, _| plan.progress(content, peer, have))
+                }
                 Request::Done => {
                     self.with_plan(|plan, _| plan.done(content, peer));
                     *is_done = true;
@@ -169,8 +185,8 @@ impl Swarm {
                             "a host could not download a file from a source; sending it a new list of sources"
                         ),
                     }
-                    let sources =
-                        self.with_plan(|plan, now_ms| plan.failed(now_ms, content, peer, source, why));
+                    let sources = self
+                        .with_plan(|plan, now_ms| plan.failed(now_ms, content, peer, source, why));
                     self.tell(stream, &sources).await?;
                 }
                 Request::Want { .. } | Request::Pull { .. } => {

@@ -1,7 +1,8 @@
-//! Proposes [`BlobAction::Sweep`] repeatedly while blob records await removal. Each sweep removes a limited number of records.
+//! Proposes [`BlobAction::Sweep`] repeatedly while blob records await removal. Each sweep removes a
+//! limited number of records.
 //!
-//! Only the leader should run the sweeper, to avoid needless proposals. Running it on several coordinators is safe, because a redundant
-//! sweep changes nothing.
+//! Only the leader should run the sweeper, to avoid needless proposals. Running it on several
+//! coordinators is safe, because a redundant sweep changes nothing.
 
 use crate::data::storage::Storage;
 use crate::state::Outcome;
@@ -25,7 +26,8 @@ pub async fn run(storage: Storage, is_leader: impl Fn() -> bool) {
 
 /// One round over all accounts: removes everything that is due now.
 pub async fn round(storage: &Storage, is_leader: impl Fn() -> bool) {
-    let accounts = storage.backend.read(|blobs| blobs.to_sweep((storage.clock)())).unwrap_or_default();
+    let accounts =
+        storage.backend.read(|blobs| blobs.to_sweep((storage.clock)())).unwrap_or_default();
     for account in accounts {
         while is_leader() {
             match storage.backend.propose(account, BlobAction::Sweep).await {

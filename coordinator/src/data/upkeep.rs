@@ -1,13 +1,17 @@
-//! The upkeep of chunks: background work on every coordinator that keeps the right chunks on its disk.
+//! The upkeep of chunks: background work on every coordinator that keeps the right chunks on its
+//! disk.
 //!
 //! * [`collecting`] removes unreferenced chunks ([`super::collect`] decides).
-//! * [`repairing`] finds chunks with too few copies ([`super::repair`] decides), and [`copying`] fetches them.
-//! * [`verifying`] reads all chunks now and then. It sets damaged chunks aside, and repair replaces them.
+//! * [`repairing`] finds chunks with too few copies ([`super::repair`] decides), and [`copying`]
+//!   fetches them.
+//! * [`verifying`] reads all chunks now and then. It sets damaged chunks aside, and repair replaces
+//!   them.
 //! * [`asking`] has the requests between coordinators.
 //!
-//! Each kind of work is a pass over all chunks that repeats after a pause; an operator can start one at once. Apart from copying,
-//! a pass uses one thread and pauses often, so that clients' requests go first. A pass stores no progress, because the chunks are
-//! on the disk and the references in the state.
+//! Each kind of work is a pass over all chunks that repeats after a pause; an operator can start
+//! one at once. Apart from copying, a pass uses one thread and pauses often, so that clients'
+//! requests go first. A pass stores no progress, because the chunks are on the disk and the
+//! references in the state.
 
 pub mod asking;
 mod collecting;
@@ -32,9 +36,11 @@ use tokio::sync::Notify;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Minimum pause between repair passes while copies are missing or a coordinator does not answer.
 const AGAIN_SOON: Duration = Duration::from_secs(1);
-/// Maximum pause between repair passes while copies are missing or a coordinator does not answer, unless a pass itself takes longer.
+/// Maximum pause between repair passes while copies are missing or a coordinator does not answer,
+/// unless a pass itself takes longer.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// The pause between repair passes while a coordinator waits for repair before it can leave the cluster.
+/// The pause between repair passes while a coordinator waits for repair before it can leave the
+/// cluster.
 const WAITED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a request to defer collection lasts.
@@ -50,7 +56,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Reads the real wall clock, without the tests' offset, because file timestamps come from that clock.
+    /// Reads the real wall clock, without the tests' offset, because file timestamps come from that
+    /// clock.
     fn now() -> Clock {
         Clock { monotonic_ms: clock::monotonic_ms(), wall_ms: clock::files_ms() }
     }
@@ -78,8 +85,9 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Derives the settings from a grace period. Use a period of a few seconds only in tests: a write that takes longer than the period
-    /// from its last chunk to its commit could lose the chunks that it reused.
+    /// Derives the settings from a grace period. Use a period of a few seconds only in tests: a
+    /// write that takes longer than the period from its last chunk to its commit could lose the
+    /// chunks that it reused.
     pub fn of_grace(grace: Duration) -> Settings {
         Settings {
             grace,
@@ -114,8 +122,9 @@ struct Inner {
     told_ms: Mutex<Option<u64>>,
 }
 
-/// Returns the pause after a repair pass that scanned for `took` and found work. `in_vain` counts consecutive passes without progress. So
-/// repair scans half of the time while other coordinators make copies, and backs off while one is down.
+/// Returns the pause after a repair pass that scanned for `took` and found work. `in_vain` counts
+/// consecutive passes without progress. So repair scans half of the time while other coordinators
+/// make copies, and backs off while one is down.
 fn rest(took: Duration, in_vain: u32) -> Duration {
     took.max(AGAIN_SOON).saturating_mul(1 << in_vain.min(10)).min(took.max(AGAIN_AFTER))
 }
@@ -127,8 +136,8 @@ impl std::fmt::Debug for Upkeep {
 }
 
 impl Upkeep {
-    /// Creates the upkeep. Repair records in `farewells` which leaving coordinators are still needed, and in `known` whether all files have
-    /// enough copies.
+    /// Creates the upkeep. Repair records in `farewells` which leaving coordinators are still
+    /// needed, and in `known` whether all files have enough copies.
     pub fn new(
         storage: Storage,
         network: Network,
@@ -137,7 +146,8 @@ impl Upkeep {
         known: CopiesStatus,
         settings: Settings,
     ) -> Upkeep {
-        let status = Mutex::new(Status { damaged: storage.chunks.damaged_count(), ..Status::default() });
+        let status =
+            Mutex::new(Status { damaged: storage.chunks.damaged_count(), ..Status::default() });
         let inner = Inner {
             storage,
             network,
@@ -156,7 +166,8 @@ impl Upkeep {
         Upkeep { inner: Arc::new(inner) }
     }
 
-    /// Starts the passes, which run until [`Upkeep::stop`]. Must be called on the runtime that runs the network.
+    /// Starts the passes, which run until [`Upkeep::stop`]. Must be called on the runtime that runs
+    /// the network.
     pub fn start(&self) {
         tokio::spawn(self.clone().collect());
         tokio::spawn(self.clone().repair());
@@ -166,7 +177,9 @@ impl Upkeep {
     /// Stops the running passes after about one more chunk.
     pub fn stop(&self) {
         self.inner.stopping.store(true, Ordering::Relaxed);
-        [&self.inner.free, &self.inner.repair, &self.inner.verify].into_iter().for_each(Notify::notify_one);
+        [&self.inner.free, &self.inner.repair, &self.inner.verify]
+            .into_iter()
+            .for_each(Notify::notify_one);
     }
 
     /// Starts a pass at once, or right after the running pass.
@@ -191,8 +204,8 @@ impl Upkeep {
         (left > 0).then(|| Duration::from_millis(left))
     }
 
-    /// Defers collection on all coordinators, for a reader of an older state such as a backup. Notifies the others before it
-    /// returns, at most once a minute.
+    /// Defers collection on all coordinators, for a reader of an older state such as a backup.
+    /// Notifies the others before it returns, at most once a minute.
     pub async fn defer(&self) {
         self.defer_here();
         let now = Clock::now().monotonic_ms;
@@ -205,8 +218,9 @@ impl Upkeep {
         }
         let others = (self.inner.others)().all();
         let tell = |peer| asking::ask(&self.inner.network, peer, &Request::Defer);
-        for (peer, told) in
-            others.iter().zip(futures::future::join_all(others.iter().map(|peer| tell(*peer))).await)
+        for (peer, told) in others
+            .iter()
+            .zip(futures::future::join_all(others.iter().map(|peer| tell(*peer))).await)
         {
             if let Err(error) = told {
                 tracing::info!(%peer, %error, "could not tell a coordinator about the running backup");
@@ -224,7 +238,8 @@ impl Upkeep {
     }
 
     async fn collect(self) {
-        let mut collector = super::collect::Collector::new(self.inner.settings.grace.as_millis() as u64);
+        let mut collector =
+            super::collect::Collector::new(self.inner.settings.grace.as_millis() as u64);
         let mut pause = self.inner.settings.every.min(Duration::from_secs(10));
         let mut rest = Duration::ZERO;
         loop {
@@ -243,11 +258,13 @@ impl Upkeep {
             let mut busy = Duration::ZERO;
             let work = collecting::collect(&self, &mut collector, pace, &mut busy);
             self.pass(|status| &mut status.collection, work).await;
-            // Pause after an urgent pass. Otherwise repeated uploads to a full disk would cause endless passes that free nothing.
+            // Pause after an urgent pass. Otherwise repeated uploads to a full disk would cause
+            // endless passes that free nothing.
             rest = if pace == Pace::Soon { collecting::rest(busy) } else { Duration::ZERO };
             // Collect soon after a backup has stopped deferring collection.
             let after_backup = self.deferred().map(|left| left + Duration::from_secs(1));
-            pause = after_backup.unwrap_or(self.inner.settings.every).min(self.inner.settings.every);
+            pause =
+                after_backup.unwrap_or(self.inner.settings.every).min(self.inner.settings.every);
         }
     }
 
@@ -259,7 +276,8 @@ impl Upkeep {
         let mut missing = u64::MAX;
         let mut in_vain = 0;
         loop {
-            let asked = tokio::time::timeout(LOOK_EVERY, self.inner.repair.notified()).await.is_ok();
+            let asked =
+                tokio::time::timeout(LOOK_EVERY, self.inner.repair.notified()).await.is_ok();
             if self.is_stopping() {
                 return;
             }
@@ -286,7 +304,9 @@ impl Upkeep {
             pause = match is_done {
                 _ if !leaving.iter().all(may_go) => every.min(WAITED_FOR),
                 true => every,
-                false => every.min(rest(clock::monotonic().saturating_sub(began + copying), in_vain)),
+                false => {
+                    every.min(rest(clock::monotonic().saturating_sub(began + copying), in_vain))
+                }
             };
         }
     }
@@ -333,7 +353,10 @@ impl Upkeep {
                 true
             }
             Some(trouble) => {
-                tracing::info!(trouble, "chunk upkeep did not finish its pass; the next pass continues");
+                tracing::info!(
+                    trouble,
+                    "chunk upkeep did not finish its pass; the next pass continues"
+                );
                 false
             }
         }

@@ -1,4 +1,5 @@
-//! Measures how long readers hold the state's lock. Writers wait for them, and later readers wait behind the writers.
+//! Measures how long readers hold the state's lock. Writers wait for them, and later readers wait
+//! behind the writers.
 
 use super::Engine;
 use crate::clock::monotonic;
@@ -7,7 +8,8 @@ use std::ops::ControlFlow;
 use std::panic::Location;
 use std::time::Duration;
 
-/// Reads that hold the lock for longer are logged, for `cargo xtask bench lock` and for diagnosing a slow cluster.
+/// Reads that hold the lock for longer are logged, for `cargo xtask bench lock` and for diagnosing
+/// a slow cluster.
 const NOTED: Duration = Duration::from_millis(1);
 /// Maximum time for which a long read holds the lock before releasing it; see [`Turn`].
 const TURN: Duration = Duration::from_millis(2);
@@ -43,8 +45,8 @@ impl Turn {
 }
 
 impl Engine {
-    /// Calls `look` repeatedly until it returns `Break`, and releases the read lock after each call (a [`Turn`]). The state may change
-    /// between two calls.
+    /// Calls `look` repeatedly until it returns `Break`, and releases the read lock after each call
+    /// (a [`Turn`]). The state may change between two calls.
     #[track_caller]
     pub fn by_turns<T>(
         &self,

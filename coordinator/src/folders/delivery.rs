@@ -1,5 +1,5 @@
-//! Asks the worker on the submitting machine to write task results back to the job's folder. Each folder gets its results in order, one
-//! request at a time.
+//! Asks the worker on the submitting machine to write task results back to the job's folder. Each
+//! folder gets its results in order, one request at a time.
 
 use crate::clock;
 use crate::engine::Engine;
@@ -16,7 +16,8 @@ use lote_shared::spec::folder::Snapshot;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The polling interval while the cluster state records task results. The interval is short because `lote run` waits for their delivery.
+/// The polling interval while the cluster state records task results. The interval is short because
+/// `lote run` waits for their delivery.
 const LOOK_OFTEN: Duration = Duration::from_millis(40);
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
 const REPEAT_FAILED_MS: u64 = 30_000;
@@ -41,7 +42,9 @@ pub async fn run(engine: &Engine, hosts: &HostFiles) {
     loop {
         let begun = clock::monotonic();
         let (parcels, has_results) = engine.read(|cluster| {
-            let jobs = cluster.accounts().flat_map(|(account, _)| cluster.jobs_with_waiting_results(account));
+            let jobs = cluster
+                .accounts()
+                .flat_map(|(account, _)| cluster.jobs_with_waiting_results(account));
             let room = FOLDERS_AT_ONCE - busy.len();
             let parcels: Vec<Parcel> =
                 jobs.filter_map(|job| Parcel::of(cluster, job, &mut busy)).take(room).collect();
@@ -53,7 +56,8 @@ pub async fn run(engine: &Engine, hosts: &HostFiles) {
             )
         });
         running.extend(parcels.into_iter().map(|parcel| parcel.send(engine, hosts)));
-        // Pause at least 50 times as long as the scan took, because thousands of jobs may be waiting for an offline machine.
+        // Pause at least 50 times as long as the scan took, because thousands of jobs may be
+        // waiting for an offline machine.
         let pause = if has_results { LOOK_OFTEN } else { LOOK_SELDOM }
             .max(clock::monotonic().saturating_sub(begun) * 50);
         tokio::select! {
@@ -85,7 +89,8 @@ impl Parcel {
             Action::Write(Box::new(order(cluster, job, snapshot, &results)))
         } else {
             results.retain(|result| cluster.can_deliver(job, result));
-            let contents = results.iter().map(|result| (result.task.clone(), result.content)).collect();
+            let contents =
+                results.iter().map(|result| (result.task.clone(), result.content)).collect();
             Action::Deliver { job: job.id.clone(), results: contents }
         };
         if results.is_empty() && outdated.is_empty() {
@@ -93,8 +98,11 @@ impl Parcel {
         }
 
         busy.insert(destination);
-        let request =
-            Request { folder: snapshot.folder.path.clone(), person: snapshot.person.clone(), action };
+        let request = Request {
+            folder: snapshot.folder.path.clone(),
+            person: snapshot.person.clone(),
+            action,
+        };
         Some(Parcel { account: job.account, host, request, job: job.key, results, outdated })
     }
 
@@ -138,7 +146,12 @@ impl Parcel {
     }
 }
 
-fn order(cluster: &Cluster, job: &JobRecord, snapshot: &Snapshot, results: &[StoredResult]) -> DeliveryOrder {
+fn order(
+    cluster: &Cluster,
+    job: &JobRecord,
+    snapshot: &Snapshot,
+    results: &[StoredResult],
+) -> DeliveryOrder {
     let sent = cluster.blobs().blob(job.account, &snapshot.container, &snapshot.folder.id).ok();
     // A snapshot counts as taken one millisecond after the cluster's last command.
     let now = clock::wall().max(cluster.clock().plus_ms(1));
@@ -150,6 +163,9 @@ fn order(cluster: &Cluster, job: &JobRecord, snapshot: &Snapshot, results: &[Sto
             now,
         },
         snapshot: sent.map(|blob| (snapshot.folder.id.clone(), blob.content)),
-        results: results.iter().map(|result| (cluster.origin_of(job, result), result.content)).collect(),
+        results: results
+            .iter()
+            .map(|result| (cluster.origin_of(job, result), result.content))
+            .collect(),
     }
 }

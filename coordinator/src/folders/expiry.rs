@@ -1,5 +1,5 @@
-//! Deletes folder snapshots (trees) a week after their last job, and task results a week after their delivery. Undelivered results are
-//! deleted a week after their job.
+//! Deletes folder snapshots (trees) a week after their last job, and task results a week after
+//! their delivery. Undelivered results are deleted a week after their job.
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
@@ -20,11 +20,12 @@ const PAGE: usize = 500;
 pub async fn run(engine: &Engine) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let (accounts, now): (Vec<AccountId>, _) =
-            engine.read(|cluster| (cluster.accounts().map(|(id, _)| id).collect(), cluster.age_clock()));
+        let (accounts, now): (Vec<AccountId>, _) = engine
+            .read(|cluster| (cluster.accounts().map(|(id, _)| id).collect(), cluster.age_clock()));
         for account in accounts {
             if let Err(error) =
-                sweep(engine, account, Timestamp(now.min(clock::wall()).0.saturating_sub(KEPT_MS))).await
+                sweep(engine, account, Timestamp(now.min(clock::wall()).0.saturating_sub(KEPT_MS)))
+                    .await
             {
                 tracing::debug!(%error, "could not delete old snapshots; will retry later");
             }
@@ -32,8 +33,9 @@ pub async fn run(engine: &Engine) {
     }
 }
 
-/// Returns the folder snapshots (trees) of the jobs that had not ended by `before`. Also returns the earliest snapshot time of an
-/// unfinished job, capped at `before`: results delivered since then are still needed.
+/// Returns the folder snapshots (trees) of the jobs that had not ended by `before`. Also returns
+/// the earliest snapshot time of an unfinished job, capped at `before`: results delivered since
+/// then are still needed.
 pub(super) async fn in_use(
     engine: &Engine,
     account: AccountId,
@@ -73,16 +75,20 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
     let (trees, needed) = in_use(engine, account, before).await;
     for name in containers {
         let page = |cluster: &Cluster, after: &str| -> Vec<(String, Vec<BlobAction>)> {
-            let Ok(container) = cluster.blobs().container(account, &name) else { return Vec::new() };
+            let Ok(container) = cluster.blobs().container(account, &name) else {
+                return Vec::new();
+            };
             if name.starts_with(CONTAINERS) {
                 let blobs = container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE);
-                let judged =
-                    blobs.map(|blob| (blob.0.to_owned(), cluster.expiry_of(container, blob, before, needed)));
+                let judged = blobs.map(|blob| {
+                    (blob.0.to_owned(), cluster.expiry_of(container, blob, before, needed))
+                });
                 return judged.collect();
             }
-            let judged =
-                container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE).map(|(id, blob)| {
-                    // Delete only blobs named by a hash: under an older release, a user may have stored files in a container of this name.
+            let judged = container.blobs_from(String::new(), &format!("{after}\0")).take(PAGE).map(
+                |(id, blob)| {
+                    // Delete only blobs named by a hash: under an older release, a user may have
+                    // stored files in a container of this name.
                     let is_old = blake3::Hash::from_hex(id).is_ok()
                         && blob.version.modified < before
                         && !trees.contains(id);
@@ -92,7 +98,8 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
                         condition: Condition::default(),
                     };
                     (id.to_owned(), is_old.then_some(delete).into_iter().collect())
-                });
+                },
+            );
             judged.collect()
         };
         let mut after = String::new();
@@ -111,7 +118,8 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
         let is_needless = |cluster: &Cluster| {
             let container = cluster.blobs().container(account, &name);
             cluster.job_count(account) == 0
-                && container.is_ok_and(|container| StoredResult::all_in(container, "").next().is_none())
+                && container
+                    .is_ok_and(|container| StoredResult::all_in(container, "").next().is_none())
         };
         if name.starts_with(CONTAINERS) && engine.read(is_needless) {
             super::propose(
@@ -144,7 +152,8 @@ mod tests {
     }
 
     fn job(w: &mut World, id: &str) {
-        let folder = SentTree { path: "/p".to_owned(), id: blake3::hash(id.as_bytes()).to_string() };
+        let folder =
+            SentTree { path: "/p".to_owned(), id: blake3::hash(id.as_bytes()).to_string() };
         let put = BlobAction::Put {
             container: SNAPSHOTS.to_owned(),
             blob: folder.id.clone(),
@@ -174,14 +183,18 @@ mod tests {
         w.ok(Action::PoolAdd { spec: Box::new(pool_spec("p", 1, 1)) });
         let node = w.grant(w.pool_key("p"), w.cluster.host_by_peer("own").unwrap().key, true);
         w.ready(node);
-        apply(&mut w, [BlobAction::ContainerCreate { name: SNAPSHOTS.to_owned(), metadata: Vec::new() }]);
+        apply(
+            &mut w,
+            [BlobAction::ContainerCreate { name: SNAPSHOTS.to_owned(), metadata: Vec::new() }],
+        );
         for id in ["delivered", "waiting"] {
             job(&mut w, id);
             let task = w.task(id, "1");
             let attempt = w.run(node, task);
             let producer = Producer { node, attempt };
             let ticket = w.cluster.result_ticket(producer);
-            let admits = |w: &World, ticket, peer| w.cluster.result_slot(producer, ticket, peer).is_some();
+            let admits =
+                |w: &World, ticket, peer| w.cluster.result_slot(producer, ticket, peer).is_some();
             assert!(!admits(&w, None, "other"));
 
             let slot = w.cluster.result_slot(producer, None, "own").unwrap();
@@ -203,7 +216,8 @@ mod tests {
             [true, false]
         );
 
-        let engine = crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || later);
+        let engine =
+            crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || later);
         let stored = |id| {
             engine.read(|cluster| {
                 let job = cluster.job_by_id(ACCOUNT, &job_id(id)).unwrap();
@@ -213,21 +227,28 @@ mod tests {
                 )
             })
         };
-        for (before, expected) in
-            [(Timestamp(0), [(true, 1), (true, 1), (true, 0)]), (later, [(false, 0), (false, 1), (true, 0)])]
-        {
+        for (before, expected) in [
+            (Timestamp(0), [(true, 1), (true, 1), (true, 0)]),
+            (later, [(false, 0), (false, 1), (true, 0)]),
+        ] {
             sweep(&engine, ACCOUNT, before).await.unwrap();
             assert_eq!(["delivered", "waiting", "open"].map(stored), expected);
         }
 
         // The week of a deleted job's results begins with the first sweep that misses the job.
-        w.ok(Action::JobDelete { job: job_id("waiting"), condition: Condition::default(), force: false });
+        w.ok(Action::JobDelete {
+            job: job_id("waiting"),
+            condition: Condition::default(),
+            force: false,
+        });
         w.obey();
-        let engine = crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || later);
+        let engine =
+            crate::engine::direct::start(w.reload(), Arc::new(MemoryStore::new()), move || later);
         for (before, is_kept) in [(later, true), (later, true), (later.plus_ms(1_000), false)] {
             sweep(&engine, ACCOUNT, before).await.unwrap();
             assert_eq!(
-                engine.read(|cluster| cluster.results_of_deleted(ACCOUNT, None, "waiting").is_some()),
+                engine
+                    .read(|cluster| cluster.results_of_deleted(ACCOUNT, None, "waiting").is_some()),
                 is_kept
             );
         }

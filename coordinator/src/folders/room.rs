@@ -1,4 +1,5 @@
-//! Makes room for a person who has reached the storage limit. Deletes at once what [`super::expiry`] would delete later, if no job has it.
+//! Makes room for a person who has reached the storage limit. Deletes at once what
+//! [`super::expiry`] would delete later, if no job has it.
 
 use super::expiry::in_use;
 use crate::clock;
@@ -30,7 +31,9 @@ pub async fn free(engine: &Engine, account: AccountId, person: &str) {
         for container in cluster.blobs().containers_of(account, person) {
             if container.name.starts_with(SNAPSHOTS) {
                 removals.extend(
-                    unused_trees(cluster, account, container, &used, before).into_iter().map(|one| vec![one]),
+                    unused_trees(cluster, account, container, &used, before)
+                        .into_iter()
+                        .map(|one| vec![one]),
                 );
             } else if container.name.starts_with(CONTAINERS) {
                 let orphans = StoredResult::all_in(container, "")
@@ -47,7 +50,8 @@ pub async fn free(engine: &Engine, account: AccountId, person: &str) {
     }
 }
 
-/// The actions that remove the trees that are not `used`, and abandoned uploads, unless they were written since `before`.
+/// The actions that remove the trees that are not `used`, and abandoned uploads, unless they were
+/// written since `before`.
 fn unused_trees(
     cluster: &Cluster,
     account: AccountId,
@@ -59,8 +63,10 @@ fn unused_trees(
     let is_unused = |name: &str| blake3::Hash::from_hex(name).is_ok() && !used.contains(name);
     let blobs = || container.blobs_from(String::new(), "");
     // A copy of a used tree takes no room, and spares the next upload the unchanged blocks.
-    let kept: BTreeSet<_> =
-        blobs().filter(|(name, _)| used.contains(*name)).map(|(_, blob)| blob.content.root).collect();
+    let kept: BTreeSet<_> = blobs()
+        .filter(|(name, _)| used.contains(*name))
+        .map(|(_, blob)| blob.content.root)
+        .collect();
 
     let mut actions = Vec::new();
     for (name, blob) in blobs() {

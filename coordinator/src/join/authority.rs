@@ -1,6 +1,7 @@
-//! The cluster's certificate authority. `lote init` creates the authority, and every coordinator uses the authority's key to issue its own
-//! server certificate. Lote checks certificates by the authority's fingerprint ([`super::pin`]). Their host names are only for clients that
-//! check by name.
+//! The cluster's certificate authority. `lote init` creates the authority, and every coordinator
+//! uses the authority's key to issue its own server certificate. Lote checks certificates by the
+//! authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by
+//! name.
 
 use lote_shared::model::Timestamp;
 use rcgen::{
@@ -17,7 +18,8 @@ pub use super::pin::{fingerprint, hex};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const AUTHORITY_DAYS: u64 = 30 * 365;
-/// A server certificate's total validity. Apple's programs refuse certificates that are valid for more than 825 days.
+/// A server certificate's total validity. Apple's programs refuse certificates that are valid for
+/// more than 825 days.
 const SERVER_DAYS: u64 = 820;
 /// A server certificate is renewed when fewer days than this remain.
 const RENEW_DAYS: u64 = 365;
@@ -55,7 +57,8 @@ pub struct ServerCertificate {
     /// Host names and addresses that the certificate covers, sorted.
     pub names: Vec<String>,
     pub until: Timestamp,
-    /// The start of the validity period. `None` for a certificate from an older build, which is valid for three years.
+    /// The start of the validity period. `None` for a certificate from an older build, which is
+    /// valid for three years.
     #[serde(default)]
     pub from: Option<Timestamp>,
     /// Fingerprint of the authority that issued the certificate.
@@ -64,12 +67,16 @@ pub struct ServerCertificate {
 
 impl std::fmt::Debug for ServerCertificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ServerCertificate").field("names", &self.names).field("until", &self.until).finish()
+        f.debug_struct("ServerCertificate")
+            .field("names", &self.names)
+            .field("until", &self.until)
+            .finish()
     }
 }
 
 impl ServerCertificate {
-    /// Whether the certificate covers these names, is not about to expire, and has a lifetime that all clients accept.
+    /// Whether the certificate covers these names, is not about to expire, and has a lifetime that
+    /// all clients accept.
     pub fn still_serves(&self, authority: &str, names: &[String], now: Timestamp) -> bool {
         let days = SERVER_DAYS * DAY_MS;
         self.authority == authority
@@ -79,7 +86,10 @@ impl ServerCertificate {
     }
 }
 
-fn parameters((from, until): (Timestamp, Timestamp), names: &[String]) -> Result<CertificateParams, Error> {
+fn parameters(
+    (from, until): (Timestamp, Timestamp),
+    names: &[String],
+) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names.to_vec())?;
     let epoch = date_time_ymd(1970, 1, 1);
     params.not_before = epoch + Duration::from_millis(from.0);
@@ -93,7 +103,8 @@ fn term(now: Timestamp, days: u64) -> (Timestamp, Timestamp) {
     (from, from.plus_ms(days * DAY_MS))
 }
 
-/// The parameters of the authority's certificate, which also name the issuer of server certificates.
+/// The parameters of the authority's certificate, which also name the issuer of server
+/// certificates.
 fn of_authority(now: Timestamp) -> Result<CertificateParams, Error> {
     let mut params = parameters(term(now, AUTHORITY_DAYS), &[])?;
     params.distinguished_name.push(DnType::CommonName, "Lote cluster authority");
@@ -110,8 +121,9 @@ impl Authority {
     }
 
     fn der(&self) -> Result<CertificateDer<'static>, Error> {
-        CertificateDer::from_pem_slice(self.certificate.as_bytes())
-            .map_err(|error| Error::Damaged { what: "authority's certificate", why: error.to_string() })
+        CertificateDer::from_pem_slice(self.certificate.as_bytes()).map_err(|error| {
+            Error::Damaged { what: "authority's certificate", why: error.to_string() }
+        })
     }
 
     /// The fingerprint by which members and clients recognize this authority.
@@ -130,8 +142,10 @@ impl Authority {
         now: Timestamp,
         days: u64,
     ) -> Result<ServerCertificate, Error> {
-        let damaged =
-            |error: rcgen::Error| Error::Damaged { what: "authority's key", why: error.to_string() };
+        let damaged = |error: rcgen::Error| Error::Damaged {
+            what: "authority's key",
+            why: error.to_string(),
+        };
         let ours = KeyPair::from_pem(&self.key).map_err(damaged)?;
         let issuer = Issuer::new(of_authority(now)?, ours);
         let key = KeyPair::generate()?;
@@ -156,13 +170,15 @@ impl Authority {
         })
     }
 
-    /// Builds a TLS configuration whose chain is the server's certificate, followed by the authority's.
+    /// Builds a TLS configuration whose chain is the server's certificate, followed by the
+    /// authority's.
     pub fn tls(&self, server: &ServerCertificate) -> Result<Arc<rustls::ServerConfig>, Error> {
         let damaged = |error: rustls::pki_types::pem::Error| Error::Damaged {
             what: "server certificate",
             why: error.to_string(),
         };
-        let leaf = CertificateDer::from_pem_slice(server.certificate.as_bytes()).map_err(damaged)?;
+        let leaf =
+            CertificateDer::from_pem_slice(server.certificate.as_bytes()).map_err(damaged)?;
         let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).map_err(damaged)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)

@@ -40,8 +40,13 @@ pub struct Newcomer {
     pub replaces: Option<String>,
 }
 
-/// Tries the token's addresses in order until a coordinator accepts or refuses the request. Safe to repeat.
-pub async fn join(token: &Token, identity: &Identity, newcomer: &Newcomer) -> Result<Answer, Error> {
+/// Tries the token's addresses in order until a coordinator accepts or refuses the request. Safe to
+/// repeat.
+pub async fn join(
+    token: &Token,
+    identity: &Identity,
+    newcomer: &Newcomer,
+) -> Result<Answer, Error> {
     let mut request = Request {
         token: token.id.to_string(),
         secret: hex(&token.secret),
@@ -55,7 +60,8 @@ pub async fn join(token: &Token, identity: &Identity, newcomer: &Newcomer) -> Re
         public_key: STANDARD.encode(identity.public_key()),
         signature: String::new(),
     };
-    request.signature = STANDARD.encode(identity.sign(request.statement(&token.authority).as_bytes())?);
+    request.signature =
+        STANDARD.encode(identity.sign(request.statement(&token.authority).as_bytes())?);
     let tls = pin::client(token.authority).map_err(|error| Error::Client(error.to_string()))?;
     let http = reqwest::Client::builder()
         .no_proxy()
@@ -82,14 +88,17 @@ enum Trouble {
 }
 
 async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result<Answer, Trouble> {
-    let body =
-        serde_json::to_vec(request).map_err(|error| Trouble::Final(Error::Client(error.to_string())))?;
-    let call = http.post(format!("https://{address}{PATH}")).header("content-type", "application/json");
+    let body = serde_json::to_vec(request)
+        .map_err(|error| Trouble::Final(Error::Client(error.to_string())))?;
+    let call =
+        http.post(format!("https://{address}{PATH}")).header("content-type", "application/json");
     let call = call.header(BUILD_HEADER, version::build_text()).body(body);
     let mut response = call.send().await.map_err(|error| Trouble::Here(root_cause(&error)))?;
     let status = response.status();
     let mut bytes = Vec::new();
-    while let Some(part) = response.chunk().await.map_err(|error| Trouble::Here(root_cause(&error)))? {
+    while let Some(part) =
+        response.chunk().await.map_err(|error| Trouble::Here(root_cause(&error)))?
+    {
         if bytes.len() + part.len() > ANSWER_MAX {
             return Err(Trouble::Final(Error::Answer("it is too long".to_owned())));
         }
@@ -99,8 +108,8 @@ async fn ask(http: &reqwest::Client, address: &str, request: &Request) -> Result
     if status.is_success() {
         return serde_json::from_slice(&bytes).map_err(unreadable);
     }
-    let refused: Refused =
-        serde_json::from_slice(&bytes).map_err(|_| Trouble::Here(format!("it answers {status}")))?;
+    let refused: Refused = serde_json::from_slice(&bytes)
+        .map_err(|_| Trouble::Here(format!("it answers {status}")))?;
     if status.is_server_error() {
         return Err(Trouble::Here(refused.message));
     }

@@ -1,23 +1,28 @@
-//! Prepares the state of an embedded cluster (one started by `lote up`) so that other machines can join (`--allow-join`).
+//! Prepares the state of an embedded cluster (one started by `lote up`) so that other machines can
+//! join (`--allow-join`).
 //!
-//! The steps run at every start, before the join port answers. Each can be repeated, so the next start completes an interrupted one.
+//! The steps run at every start, before the join port answers. Each can be repeated, so the next
+//! start completes an interrupted one.
 
 use crate::engine::Engine;
 use crate::members::{Error, insist};
 use crate::state::machines::FIRST_POOL;
 use crate::state::{Action, Admission, ClusterSettings};
 
-/// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted; call this before admitting them. Omits the
-/// other workers, so that a restart does not undo `lote host distrust`.
+/// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted;
+/// call this before admitting them. Omits the other workers, so that a restart does not undo
+/// `lote host distrust`.
 pub fn undecided(engine: &Engine, own: &[Admission]) -> Vec<String> {
     engine.read(|cluster| {
         let peers = own.iter().map(|worker| worker.peer.clone());
-        peers.filter(|peer| cluster.settings().is_none() || cluster.member(peer).is_none()).collect()
+        peers
+            .filter(|peer| cluster.settings().is_none() || cluster.member(peer).is_none())
+            .collect()
     })
 }
 
-/// Keeps the workers started by `lote up` trusted. With `settings`, also lets other machines join, and extends the first pool to those
-/// machines.
+/// Keeps the workers started by `lote up` trusted. With `settings`, also lets other machines join,
+/// and extends the first pool to those machines.
 pub async fn prepare(
     engine: &Engine,
     undecided: Vec<String>,
@@ -25,7 +30,8 @@ pub async fn prepare(
 ) -> Result<(), Error> {
     let was_opened = engine.read(|cluster| cluster.settings().is_some());
     if was_opened || settings.is_some() {
-        // Trust these workers explicitly: once any worker is marked as trusted, only trusted workers can authenticate their local users.
+        // Trust these workers explicitly: once any worker is marked as trusted, only trusted
+        // workers can authenticate their local users.
         for peer in undecided {
             insist(engine, Action::HostTrust { peer, is_trusted: true }).await??;
         }
@@ -40,7 +46,8 @@ pub async fn prepare(
 
 async fn spread_first_pool(engine: &Engine) -> Result<(), Error> {
     let first = engine.read(|cluster| {
-        let pool = cluster.pools(cluster.operator()?, None).find(|pool| pool.id.as_str() == FIRST_POOL)?;
+        let pool =
+            cluster.pools(cluster.operator()?, None).find(|pool| pool.id.as_str() == FIRST_POOL)?;
         (!pool.spec.follows_machines).then(|| (pool.account, pool.id.clone()))
     });
     if let Some((account, pool)) = first

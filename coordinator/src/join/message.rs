@@ -1,4 +1,5 @@
-//! The messages between a joining machine and a coordinator: JSON of limited size, validated before use.
+//! The messages between a joining machine and a coordinator: JSON of limited size, validated before
+//! use.
 
 use super::authority::{Authority, hex};
 use crate::state::Admission;
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The URL path of the join request.
 pub const PATH: &str = "/lote/join";
-/// The header with the newcomer's build and supported versions. Older coordinators would refuse an extra field in the request's body.
+/// The header with the newcomer's build and supported versions. Older coordinators would refuse an
+/// extra field in the request's body.
 pub const BUILD_HEADER: &str = "lote-build";
 pub const BODY_MAX: usize = 16 * 1024;
 /// Maximum difference between a request's date and this coordinator's clock.
@@ -88,7 +90,8 @@ pub struct Refused {
 }
 
 impl Request {
-    /// The text that the newcomer signs. It covers the whole request and the cluster, so that the signature cannot be reused elsewhere.
+    /// The text that the newcomer signs. It covers the whole request and the cluster, so that the
+    /// signature cannot be reused elsewhere.
     pub fn statement(&self, authority: &[u8; 32]) -> String {
         format!(
             "lote join 1\n{}\n{}\n{}\n{}\n{:?}\n{:?}\n{}\n{:?}\n{}",
@@ -104,16 +107,20 @@ impl Request {
         )
     }
 
-    /// Validates the request's format, and returns the requested admission. The error is a sentence for the user.
+    /// Validates the request's format, and returns the requested admission. The error is a sentence
+    /// for the user.
     pub fn check(&self) -> Result<(TokenId, [u8; 32], Admission), String> {
         let token = self.token.parse::<TokenId>().map_err(|error| error.to_string())?;
-        let secret = blake3::Hash::from_hex(&self.secret).map_err(|_| "the secret is not one".to_owned())?;
+        let secret =
+            blake3::Hash::from_hex(&self.secret).map_err(|_| "the secret is not one".to_owned())?;
         self.peer.parse::<PeerId>().map_err(|_| "the peer id is not one".to_owned())?;
         check_name(&self.name)?;
         if let Some(replaces) = &self.replaces {
             check_name(replaces)?;
         }
-        if self.machine.len() > NAME_MAX || !self.machine.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if self.machine.len() > NAME_MAX
+            || !self.machine.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
             return Err("the machine's hash is not one".to_owned());
         }
         if self.addresses.len() > ADDRESSES_MAX {

@@ -1,4 +1,5 @@
-//! The server to which new machines send join requests. Every coordinator answers them; a follower forwards the command to the leader.
+//! The server to which new machines send join requests. Every coordinator answers them; a follower
+//! forwards the command to the leader.
 
 use super::authority::Authority;
 use super::message::{
@@ -38,7 +39,8 @@ pub struct JoinPort {
     pub address: String,
     /// Checks whether the coordinator with a given peer id is reachable.
     pub answers: CoordinatorProbe,
-    /// Whether `lote up` runs this coordinator. Such a cluster must be able to start without other coordinators.
+    /// Whether `lote up` runs this coordinator. Such a cluster must be able to start without other
+    /// coordinators.
     pub is_embedded: bool,
 }
 
@@ -53,10 +55,12 @@ impl std::fmt::Debug for CoordinatorProbe {
 }
 
 impl JoinPort {
-    /// Returns the addresses of all coordinators' join ports, our own first. A join token works as long as one of them answers.
+    /// Returns the addresses of all coordinators' join ports, our own first. A join token works as
+    /// long as one of them answers.
     pub fn addresses(&self) -> Vec<String> {
         let others = self.engine.read(|cluster| {
-            let known = cluster.coordinators().filter_map(|member| member.endpoints.as_ref()?.join.clone());
+            let known =
+                cluster.coordinators().filter_map(|member| member.endpoints.as_ref()?.join.clone());
             known.filter(|address| *address != self.address).collect::<Vec<_>>()
         });
         std::iter::once(self.address.clone()).chain(others).take(token::ADDRESSES_MAX).collect()
@@ -86,7 +90,8 @@ async fn join(
     doors: web::Data<JoinPort>,
     throttle: web::Data<Mutex<Throttle>>,
 ) -> HttpResponse {
-    let caller = request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
+    let caller =
+        request.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let now_ms = clock::monotonic_ms();
     let asked = read(&body);
     // A caller with a valid token is never throttled, however many other attempts fail.
@@ -94,7 +99,8 @@ async fn join(
     let wait_ms = if is_invited { None } else { throttle.lock().wait_ms(caller, now_ms) };
     let outcome = match wait_ms {
         Some(wait_ms) => {
-            let message = format!("too many failed tries from {caller}; wait {} s", wait_ms.div_ceil(1000));
+            let message =
+                format!("too many failed tries from {caller}; wait {} s", wait_ms.div_ceil(1000));
             Err(no(StatusCode::TOO_MANY_REQUESTS, "TooManyTries", message))
         }
         None => {
@@ -127,21 +133,32 @@ struct ParsedJoin {
 
 fn read(body: &[u8]) -> Result<ParsedJoin, JoinRefusal> {
     let malformed = |why: String| no(StatusCode::BAD_REQUEST, "InvalidRequest", why);
-    let request: Request = serde_json::from_slice(body).map_err(|error| malformed(error.to_string()))?;
+    let request: Request =
+        serde_json::from_slice(body).map_err(|error| malformed(error.to_string()))?;
     let (token, secret, admission) = request.check().map_err(malformed)?;
-    Ok(ParsedJoin { request, claim: TokenClaim { token, secret_hash: token::hash(&secret) }, admission })
+    Ok(ParsedJoin {
+        request,
+        claim: TokenClaim { token, secret_hash: token::hash(&secret) },
+        admission,
+    })
 }
 
 fn is_good(claim: &TokenClaim, doors: &JoinPort) -> bool {
     doors.engine.read(|cluster| {
         let now = cluster.clock();
-        let mut known = cluster.tokens().filter(|known| known.id == claim.token && known.is_good(now));
+        let mut known =
+            cluster.tokens().filter(|known| known.id == claim.token && known.is_good(now));
         known.any(|known| known.secret_hash == claim.secret_hash)
     })
 }
 
-/// Checks a join request and admits the new member. `build` is the value of the request's build header.
-async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Result<Answer, JoinRefusal> {
+/// Checks a join request and admits the new member. `build` is the value of the request's build
+/// header.
+async fn answer(
+    asked: ParsedJoin,
+    build: Option<&str>,
+    doors: &JoinPort,
+) -> Result<Answer, JoinRefusal> {
     let ParsedJoin { request, claim, admission } = asked;
     let internal = |why: String| no(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", why);
     let authority = doors.authority.fingerprint().map_err(|error| internal(error.to_string()))?;
@@ -158,22 +175,25 @@ async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Res
     let is_replacing = admission.replaces.is_some();
     if let Some(replaced) = &admission.replaces {
         let peer = doors.engine.read(|cluster| {
-            let is_it = |member: &&MemberRecord| member.peer == *replaced || member.name == *replaced;
+            let is_it =
+                |member: &&MemberRecord| member.peer == *replaced || member.name == *replaced;
             cluster.coordinators().find(is_it).map(|member| member.peer.clone())
         });
         if let Some(peer) = peer
             && (doors.answers.0)(peer).await
         {
             let why = format!(
-                "coordinator `{replaced}` runs and answers; stop it before another one takes its place"
+                "coordinator `{replaced}` runs and answers; stop it before another one takes its \
+                 place"
             );
             return Err(no(StatusCode::CONFLICT, "MemberAnswers", why));
         }
     }
     let token = Some(claim);
     let admission = Box::new(admission);
-    let unavailable =
-        |error: Unavailable| no(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"));
+    let unavailable = |error: Unavailable| {
+        no(StatusCode::SERVICE_UNAVAILABLE, "ServerBusy", format!("{error}; ask again"))
+    };
     let admit = |replacing| Action::MemberAdmit { token, admission, replacing };
     let reply = if is_replacing {
         members::take_out(&doors.engine, admit(Replacing::InTwoSteps)).await
@@ -188,9 +208,13 @@ async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Res
         let missing = || internal("this cluster has no settings".to_owned());
         let settings = cluster.settings().ok_or_else(missing)?;
         let is_coordinator = role == MemberRole::Coordinator;
-        let account = cluster.accounts().next().filter(|_| is_coordinator).and_then(|(_, record)| {
-            Some(Account { name: record.name.clone(), key: STANDARD.encode(record.keys.first()?) })
-        });
+        let account =
+            cluster.accounts().next().filter(|_| is_coordinator).and_then(|(_, record)| {
+                Some(Account {
+                    name: record.name.clone(),
+                    key: STANDARD.encode(record.keys.first()?),
+                })
+            });
         let members = cluster.coordinators().map(|member| Member {
             peer: member.peer.clone(),
             role: member.role,
@@ -210,8 +234,8 @@ async fn answer(asked: ParsedJoin, build: Option<&str>, doors: &JoinPort) -> Res
     })
 }
 
-/// Checks that a joining coordinator's build supports the cluster version, since all coordinators apply the same log.
-/// Workers need no such check: they have their own protocol with coordinators.
+/// Checks that a joining coordinator's build supports the cluster version, since all coordinators
+/// apply the same log. Workers need no such check: they have their own protocol with coordinators.
 pub(super) fn judge_build(build: Option<&str>, cluster: ClusterVersion) -> Result<(), Unsupported> {
     let told = build.and_then(version::parse_build_text);
     // If a coordinator does not report its build, assume that it supports only cluster version 1.
@@ -224,7 +248,8 @@ pub(super) fn judge_build(build: Option<&str>, cluster: ClusterVersion) -> Resul
 fn prove(request: &Request, authority: &[u8; 32]) -> Result<(), JoinRefusal> {
     let now = clock::wall();
     if now.since_ms(request.date).max(request.date.since_ms(now)) > CLOCK_SKEW_MAX_MS {
-        let message = format!("your clock says {}, ours {now}; set the one that is wrong", request.date);
+        let message =
+            format!("your clock says {}, ours {now}; set the one that is wrong", request.date);
         return Err(no(StatusCode::FORBIDDEN, "ClockSkew", message));
     }
     let proof = || {
@@ -246,7 +271,9 @@ fn refused(refusal: Refusal) -> JoinRefusal {
         return no(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", refusal.to_string());
     };
     let status = match code {
-        MembershipCode::MemberQuotaReached | MembershipCode::MemberRoleMismatch => StatusCode::CONFLICT,
+        MembershipCode::MemberQuotaReached | MembershipCode::MemberRoleMismatch => {
+            StatusCode::CONFLICT
+        }
         MembershipCode::MemberNotFound => StatusCode::NOT_FOUND,
         _ if members::waits(refusal.code) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::FORBIDDEN,

@@ -66,9 +66,11 @@ fn a_server_certificate_serves_until_names_change_or_a_year_is_left() {
     assert!(!made.still_serves(&ours, &names, now.plus_ms(2 * 365 * DAY_MS)));
     let days = made.until.since_ms(made.from.unwrap()) / DAY_MS;
     assert!(days <= 820, "Apple's programs refuse more than 825, and these are good for {days}");
-    let older = |from| ServerCertificate { from, until: now.plus_ms(3 * 365 * DAY_MS), ..made.clone() };
+    let older =
+        |from| ServerCertificate { from, until: now.plus_ms(3 * 365 * DAY_MS), ..made.clone() };
     assert!(
-        !older(None).still_serves(&ours, &names, now) && !older(Some(now)).still_serves(&ours, &names, now)
+        !older(None).still_serves(&ours, &names, now)
+            && !older(Some(now)).still_serves(&ours, &names, now)
     );
     assert!(authority.tls(&made).is_ok());
     let damaged = Authority { key: "no key".to_owned(), ..authority };
@@ -133,11 +135,13 @@ impl Port {
             address: address.clone(),
             answers: server::CoordinatorProbe(Arc::new(|_| Box::pin(async { false }))),
         };
-        let server = HttpServer::new(move || App::new().configure(|cfg| server::service(cfg, doors.clone())))
-            .workers(1)
-            .disable_signals()
-            .listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls))
-            .unwrap();
+        let server = HttpServer::new(move || {
+            App::new().configure(|cfg| server::service(cfg, doors.clone()))
+        })
+        .workers(1)
+        .disable_signals()
+        .listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls))
+        .unwrap();
         actix::spawn(server.run());
         Port { engine, authority, address }
     }
@@ -174,11 +178,15 @@ async fn a_newcomer_joins_once_and_again_after_a_lost_answer() {
     token.addresses.insert(0, "127.0.0.1:1".to_owned());
     for _ in 0..2 {
         let answer = client::join(&token, &identity, &newcomer()).await.unwrap();
-        assert_eq!((answer.cluster_id.as_str(), answer.lease_ms, answer.member), ("c", 60_000, None));
+        assert_eq!(
+            (answer.cluster_id.as_str(), answer.lease_ms, answer.member),
+            ("c", 60_000, None)
+        );
         assert_eq!(answer.ca_certificate, port.authority.certificate);
         assert!(answer.authority.is_none() && answer.account.is_none(), "a worker gets no keys");
     }
-    let other = client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let other =
+        client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
     assert!(other.contains("used as often") && other.contains("TokenUsedUp"), "{other}");
     let guessed = Token { secret: [4; 32], ..token };
     let guessed = client::join(&guessed, &identity, &newcomer()).await.unwrap_err().to_string();
@@ -191,7 +199,8 @@ async fn a_server_of_another_authority_or_out_of_date_is_not_told_the_secret() {
     let port = Port::start(0).await;
     let mut token = port.token();
     token.authority = [1; 32];
-    let error = client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let error =
+        client::join(&token, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
     assert!(error.contains("another cluster"), "{error}");
     // A forger who has the authority's certificate but not its key.
     let forger = Authority {
@@ -203,12 +212,17 @@ async fn a_server_of_another_authority_or_out_of_date_is_not_told_the_secret() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let forged = token_at(&port, listener.local_addr().unwrap().to_string());
     let server = HttpServer::new(App::new).workers(1).disable_signals();
-    actix::spawn(server.listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls)).unwrap().run());
-    let error = client::join(&forged, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    actix::spawn(
+        server.listen_rustls_0_23(listener, rustls::ServerConfig::clone(&tls)).unwrap().run(),
+    );
+    let error =
+        client::join(&forged, &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
     assert!(error.contains("invalid peer certificate"), "{error}");
     let old = Port::start(60).await;
-    let error =
-        client::join(&old.token(), &Identity::ephemeral(), &newcomer()).await.unwrap_err().to_string();
+    let error = client::join(&old.token(), &Identity::ephemeral(), &newcomer())
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("expired"), "{error}");
     assert_eq!(old.engine.read(|cluster| cluster.allowed().count()), 0);
 }
@@ -229,7 +243,8 @@ async fn nobody_joins_for_somebody_else() {
         .build()
         .unwrap();
     let url = format!("https://{}/lote/join", port.address);
-    let base64 = |bytes: Vec<u8>| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes);
+    let base64 =
+        |bytes: Vec<u8>| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes);
     let request = |edit: fn(&mut Request)| {
         let mut request = Request {
             token: token.id.to_string(),
@@ -244,7 +259,8 @@ async fn nobody_joins_for_somebody_else() {
             public_key: base64(ours.public_key()),
             signature: String::new(),
         };
-        request.signature = base64(ours.sign(request.statement(&token.authority).as_bytes()).unwrap());
+        request.signature =
+            base64(ours.sign(request.statement(&token.authority).as_bytes()).unwrap());
         edit(&mut request);
         request
     };
@@ -260,7 +276,8 @@ async fn nobody_joins_for_somebody_else() {
         (request(|r| r.peer = "x".to_owned()), 400, "InvalidRequest"),
     ];
     for (request, status, code) in cases {
-        let response = http.post(&url).body(serde_json::to_vec(&request).unwrap()).send().await.unwrap();
+        let response =
+            http.post(&url).body(serde_json::to_vec(&request).unwrap()).send().await.unwrap();
         assert_eq!(response.status().as_u16(), status, "{code}");
         let text = response.text().await.unwrap();
         assert!(text.contains(code), "{text}");

@@ -1,5 +1,5 @@
-//! Rate-limits callers whose join requests failed recently. A 256-bit secret cannot be guessed; the limit only keeps guesses from costing
-//! signature checks and log entries.
+//! Rate-limits callers whose join requests failed recently. A 256-bit secret cannot be guessed; the
+//! limit only keeps guesses from costing signature checks and log entries.
 
 use lote_shared::network::neighbourhood;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so that the routes can be tested without a
-//! network.
+//! Requests to hosts: for the files of nodes, for logs and for logins. They go through a trait, so
+//! that the routes can be tested without a network.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,18 +22,26 @@ impl std::fmt::Debug for Content {
     }
 }
 
-/// Reads the files of nodes. Paths are relative to the node's root, `/`-separated, without `..`; the host checks them
-/// again. A host that is not connected is [`Error::NodeUnavailable`], within two seconds.
+/// Reads the files of nodes. Paths are relative to the node's root, `/`-separated, without `..`;
+/// the host checks them again. A host that is not connected is [`Error::NodeUnavailable`], within
+/// two seconds.
 #[async_trait]
 pub trait NodeFiles: Send + Sync + 'static {
     async fn stat(&self, node: NodeKey, path: &str) -> Result<Properties, Error>;
 
-    /// Reads the current bytes `start .. end` of a file. `end` is exclusive and clamped to the length; `None` reads to the end. Dropping
-    /// the stream ends the transfer, and a slow reader applies backpressure to the host.
-    async fn read(&self, node: NodeKey, path: &str, start: u64, end: Option<u64>) -> Result<Content, Error>;
+    /// Reads the current bytes `start .. end` of a file. `end` is exclusive and clamped to the
+    /// length; `None` reads to the end. Dropping the stream ends the transfer, and a slow reader
+    /// applies backpressure to the host.
+    async fn read(
+        &self,
+        node: NodeKey,
+        path: &str,
+        start: u64,
+        end: Option<u64>,
+    ) -> Result<Content, Error>;
 
-    /// Lists up to `max` entries below a directory, sorted by name, and returns whether more exist. The names are relative to the
-    /// directory, start with `prefix` and sort after `after`.
+    /// Lists up to `max` entries below a directory, sorted by name, and returns whether more exist.
+    /// The names are relative to the directory, start with `prefix` and sort after `after`.
     async fn list(&self, node: NodeKey, listing: Listing) -> Result<(Vec<Entry>, bool), Error>;
 
     async fn delete(&self, node: NodeKey, path: &str, recursive: bool) -> Result<(), Error>;

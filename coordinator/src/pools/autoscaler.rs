@@ -1,4 +1,5 @@
-//! Samples pools and evaluates their autoscale formulas when [`Scaling`] says that they are due, and proposes the results.
+//! Samples pools and evaluates their autoscale formulas when [`Scaling`] says that they are due,
+//! and proposes the results.
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
@@ -53,7 +54,8 @@ async fn look(engine: &Engine, scaling: &mut Scaling) -> Result<(), Unavailable>
     Ok(())
 }
 
-/// Counts tasks in batches, yielding between batches, then proposes a sample of all pools, or of the pool `only`.
+/// Counts tasks in batches, yielding between batches, then proposes a sample of all pools, or of
+/// the pool `only`.
 async fn count(engine: &Engine, only: Option<PoolKey>) -> Result<(), Unavailable> {
     let mut sums = TaskSums::default();
     let mut after = None;

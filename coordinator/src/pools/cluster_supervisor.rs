@@ -1,10 +1,11 @@
-//! The supervisor of the leader's pool actors. It owns one `PoolGroup` actor (a group) per pool. Each restart creates a new instance
-//! (generation) of the group.
+//! The supervisor of the leader's pool actors. It owns one `PoolGroup` actor (a group) per pool.
+//! Each restart creates a new instance (generation) of the group.
 //!
-//! A group that panicked or failed is dropped and rebuilt from the replicated state: immediately the first time, then with a back-off that
-//! starts at 0.1 s and doubles. After 5 restarts in a minute the back-off is the full 30 s, and the status shows the reason. A group that
-//! does not answer a progress check for [`STUCK_MS`] is blocking its arbiter's thread. A thread cannot be killed, so the supervisor
-//! abandons that arbiter and moves all its groups to a new one.
+//! A group that panicked or failed is dropped and rebuilt from the replicated state: immediately
+//! the first time, then with a back-off that starts at 0.1 s and doubles. After 5 restarts in a
+//! minute the back-off is the full 30 s, and the status shows the reason. A group that does not
+//! answer a progress check for [`STUCK_MS`] is blocking its arbiter's thread. A thread cannot be
+//! killed, so the supervisor abandons that arbiter and moves all its groups to a new one.
 
 use super::faults::Faults;
 use super::guard::{ActorStep, GroupFailed, Guard, signal};
@@ -15,7 +16,8 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::state::Event;
 use actix::{
-    Actor, ActorFutureExt, Addr, Arbiter, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
+    Actor, ActorFutureExt, Addr, Arbiter, AsyncContext, Context, Handler, Message, Recipient,
+    WrapFuture,
 };
 use lote_shared::model::PoolKey;
 use std::collections::{BTreeMap, VecDeque};
@@ -97,7 +99,8 @@ impl ClusterSupervisor {
     fn resync(&mut self, ctx: &mut Context<Self>) {
         let pools: Vec<PoolKey> =
             self.settings.engine.read(|cluster| cluster.all_pools().map(|pool| pool.key).collect());
-        let gone: Vec<PoolKey> = self.groups.keys().copied().filter(|pool| !pools.contains(pool)).collect();
+        let gone: Vec<PoolKey> =
+            self.groups.keys().copied().filter(|pool| !pools.contains(pool)).collect();
         for pool in gone {
             self.remove(pool);
         }
@@ -106,7 +109,8 @@ impl ClusterSupervisor {
         }
     }
 
-    /// Forwards a change notification to the pool's actor, or starts the actor if the pool has none yet.
+    /// Forwards a change notification to the pool's actor, or starts the actor if the pool has none
+    /// yet.
     fn tell(&mut self, pool: PoolKey, news: PoolNews, ctx: &mut Context<Self>) {
         match self.groups.get(&pool) {
             None => {
@@ -114,7 +118,8 @@ impl ClusterSupervisor {
                 self.build(pool, ctx);
             }
             Some(Group { address: Some(address), .. }) => {
-                // Drop the notification if the mailbox is full: the queued messages already make the group reread the state.
+                // Drop the notification if the mailbox is full: the queued messages already make
+                // the group reread the state.
                 let _ = address.try_send(news);
             }
             Some(_) => {} // The group is in back-off and will read the state when it is rebuilt.
@@ -139,19 +144,22 @@ impl ClusterSupervisor {
         group.generation = generation;
         group.answered_ms = clock::monotonic_ms();
         group.checked_ms = group.answered_ms;
-        group.address = Some(PoolGroup::start_in_arbiter(&arbiter.handle(), move |_| PoolGroup::new(parts)));
+        group.address =
+            Some(PoolGroup::start_in_arbiter(&arbiter.handle(), move |_| PoolGroup::new(parts)));
     }
 
     fn remove(&mut self, pool: PoolKey) {
         if let Some(Group { address: Some(address), .. }) = self.groups.remove(&pool) {
-            signal(&address, Stop); // Safe to bypass the mailbox limit: this is the actor's last message.
+            // Safe to bypass the mailbox limit: this is the actor's last message.
+            signal(&address, Stop);
         }
     }
 
     fn failed(&mut self, pool: PoolKey, reason: String, ctx: &mut Context<Self>) {
         let Some(group) = self.groups.get_mut(&pool) else { return };
         if let Some(address) = group.address.take() {
-            signal(&address, Stop); // Safe to bypass the mailbox limit: this is the actor's last message.
+            // Safe to bypass the mailbox limit: this is the actor's last message.
+            signal(&address, Stop);
         }
         let wait_ms = group.restarted(clock::monotonic_ms());
         tracing::error!(pool = %pool, generation = group.generation, %reason, wait_ms, "a pool's actors failed and are restarted; its tasks keep running");
@@ -169,7 +177,9 @@ impl ClusterSupervisor {
         let mut checks = Vec::new();
         for (pool, group) in &mut self.groups {
             let Some(address) = &group.address else { continue };
-            if now_ms.saturating_sub(group.answered_ms) > STUCK_MS && group.checked_ms > group.answered_ms {
+            if now_ms.saturating_sub(group.answered_ms) > STUCK_MS
+                && group.checked_ms > group.answered_ms
+            {
                 stuck = Some(group.arbiter);
                 continue;
             }
@@ -178,7 +188,8 @@ impl ClusterSupervisor {
         }
         for (pool, generation, check) in checks {
             ctx.spawn(check.into_actor(self).map(move |answer, this, _| {
-                let group = this.groups.get_mut(&pool).filter(|group| group.generation == generation);
+                let group =
+                    this.groups.get_mut(&pool).filter(|group| group.generation == generation);
                 if let (Ok(status), Some(group)) = (answer, group) {
                     group.answered_ms = clock::monotonic_ms();
                     group.dispatcher = Some(status);
@@ -195,8 +206,12 @@ impl ClusterSupervisor {
         let Some(slot) = self.arbiters.get_mut(index) else { return };
         let old = std::mem::replace(slot, Arbiter::new());
         old.stop(); // Takes effect if the thread ever unblocks.
-        let pools: Vec<PoolKey> =
-            self.groups.iter().filter(|(_, group)| group.arbiter == index).map(|(pool, _)| *pool).collect();
+        let pools: Vec<PoolKey> = self
+            .groups
+            .iter()
+            .filter(|(_, group)| group.arbiter == index)
+            .map(|(pool, _)| *pool)
+            .collect();
         for pool in pools {
             self.failed(pool, format!("no progress for {} s", STUCK_MS / 1000), ctx);
         }
@@ -231,8 +246,8 @@ impl Group {
     }
 }
 
-/// Stops the groups' threads, and so every actor on them. A stuck actor stops when its thread unblocks; until then the engine refuses its
-/// proposals ([`Engine::in_term`]).
+/// Stops the groups' threads, and so every actor on them. A stuck actor stops when its thread
+/// unblocks; until then the engine refuses its proposals ([`Engine::in_term`]).
 impl Drop for ClusterSupervisor {
     fn drop(&mut self) {
         for arbiter in &self.arbiters {
@@ -245,7 +260,8 @@ impl Actor for ClusterSupervisor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        // Enlarge the mailbox: one log entry may change many pools, and with the default of 16 every burst would force a resync.
+        // Enlarge the mailbox: one log entry may change many pools, and with the default of 16
+        // every burst would force a resync.
         ctx.set_mailbox_capacity(1024);
         self.resync(ctx);
         ctx.run_interval(CHECK_EVERY, |this, ctx| this.check_progress(ctx));
@@ -258,10 +274,14 @@ impl Handler<StateEvents> for ClusterSupervisor {
         let Some(events) = news.0 else { return self.resync(ctx) };
         for event in events.iter() {
             match event {
-                Event::PoolAdded(pool) | Event::PoolChanged(pool) => self.tell(*pool, PoolNews::Changed, ctx),
+                Event::PoolAdded(pool) | Event::PoolChanged(pool) => {
+                    self.tell(*pool, PoolNews::Changed, ctx)
+                }
                 Event::Dispatch(pool) => self.tell(*pool, PoolNews::Dispatch, ctx),
                 Event::NodeFreed { pool, node } => self.tell(*pool, PoolNews::Freed(*node), ctx),
-                Event::NodeRemoved { pool, node } => self.tell(*pool, PoolNews::Removed(*node), ctx),
+                Event::NodeRemoved { pool, node } => {
+                    self.tell(*pool, PoolNews::Removed(*node), ctx)
+                }
                 Event::PoolRemoved(pool) => self.remove(*pool),
                 _ => {}
             }

@@ -1,4 +1,5 @@
-//! Fault injection, with which tests show that a failure in one pool's actors does not affect other pools.
+//! Fault injection, with which tests show that a failure in one pool's actors does not affect other
+//! pools.
 //!
 //! Empty in production: [`Faults::strike`] then costs one relaxed load.
 
@@ -41,7 +42,8 @@ impl Faults {
         self.0.struck.load(Ordering::Relaxed)
     }
 
-    /// Triggers the fault injected for this pool and step, if any. Every guarded actor step calls this.
+    /// Triggers the fault injected for this pool and step, if any. Every guarded actor step calls
+    /// this.
     ///
     /// # Panics
     /// If a test asked for it.

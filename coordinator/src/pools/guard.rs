@@ -1,5 +1,5 @@
-//! Runs the steps of actors so that a panic becomes a message to the parent instead of a silent end, and passes
-//! signals between parents and children.
+//! Runs the steps of actors so that a panic becomes a message to the parent instead of a silent
+//! end, and passes signals between parents and children.
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
@@ -14,7 +14,8 @@ pub enum ActorStep {
     Timer,
 }
 
-/// Sent to the supervisor when a group's actor has panicked. The supervisor then drops that instance (generation) of the group.
+/// Sent to the supervisor when a group's actor has panicked. The supervisor then drops that
+/// instance (generation) of the group.
 #[derive(Debug, Clone, actix::Message)]
 #[rtype(result = "()")]
 pub struct GroupFailed {
@@ -33,7 +34,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Runs one step. After a panic the actor's own state is not used again: the parent is notified and drops this instance of the actor.
+    /// Runs one step. After a panic the actor's own state is not used again: the parent is notified
+    /// and drops this instance of the actor.
     pub fn step<A: Actor<Context = Context<A>>>(
         &self,
         place: ActorStep,
@@ -48,15 +50,20 @@ impl Guard {
 
     fn report(&self, place: ActorStep, reason: String) {
         let failed = GroupFailed { pool: self.pool, generation: self.generation, place, reason };
-        // Bypassing the mailbox limit is safe: each failed step sends one message, and the failed group is then dropped.
+        // Bypassing the mailbox limit is safe: each failed step sends one message, and the failed
+        // group is then dropped.
         self.parent.do_send(failed);
     }
 }
 
-/// Sends a signal between a parent and its child, even if the mailbox is full. Use it only for signals that must not be lost and whose
-/// number is bounded; the caller documents the bound. Messages that hosts or clients can trigger freely must use `send(..).await`, which
-/// waits until they are handled.
-#[expect(clippy::disallowed_methods, reason = "the number of these signals is bounded by something else")]
+/// Sends a signal between a parent and its child, even if the mailbox is full. Use it only for
+/// signals that must not be lost and whose number is bounded; the caller documents the bound.
+/// Messages that hosts or clients can trigger freely must use `send(..).await`, which waits until
+/// they are handled.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the number of these signals is bounded by something else"
+)]
 pub fn signal<A, M>(to: &Addr<A>, message: M)
 where
     A: Handler<M>,
@@ -71,7 +78,8 @@ where
 pub fn contain<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "panic".to_owned())
+        text.or_else(|| panic.downcast_ref::<String>().cloned())
+            .unwrap_or_else(|| "panic".to_owned())
     })
 }
 

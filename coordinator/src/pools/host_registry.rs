@@ -1,8 +1,9 @@
-//! The actor around [`Hosts`]: routes its effects to host sessions and pool groups, and submits its proposals.
+//! The actor around [`Hosts`]: routes its effects to host sessions and pool groups, and submits its
+//! proposals.
 //!
-//! This actor holds only data that can be rebuilt. Each pool's actor registers here when it starts, and then receives the number of task
-//! slots that each of the pool's nodes wants filled. Messages for hosts go straight to the sessions, so they do not depend on a pool's
-//! actor.
+//! This actor holds only data that can be rebuilt. Each pool's actor registers here when it starts,
+//! and then receives the number of task slots that each of the pool's nodes wants filled. Messages
+//! for hosts go straight to the sessions, so they do not depend on a pool's actor.
 
 use super::cluster_supervisor::StateEvents;
 use super::host_session::SessionHandle;
@@ -12,7 +13,9 @@ use crate::clock;
 use crate::engine::Engine;
 use crate::leader::{Effect, HostSessionStatus, Hosts, Now, Proposal, TICK_MS, WelcomedHost};
 use crate::state::{Cluster, Event, HostState, keys};
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
+use actix::{
+    Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
+};
 use lote_shared::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
 use lote_shared::protocol::host::LeaderMessage;
 use std::collections::BTreeMap;
@@ -52,8 +55,8 @@ pub struct AskLevel {
     pub slots: u32,
 }
 
-/// A host asks to renew its lease. A quorum confirmed the leadership after `confirmed_ms`. Returns the granted lease length in
-/// milliseconds, or `None` if no lease is granted.
+/// A host asks to renew its lease. A quorum confirmed the leadership after `confirmed_ms`. Returns
+/// the granted lease length in milliseconds, or `None` if no lease is granted.
 #[derive(Debug, Message)]
 #[rtype(result = "Option<u64>")]
 pub struct Renew {
@@ -62,7 +65,8 @@ pub struct Renew {
     pub confirmed_ms: u64,
 }
 
-/// Registers a pool's newly built group, which then receives the number of task slots that each of its nodes wants filled.
+/// Registers a pool's newly built group, which then receives the number of task slots that each of
+/// its nodes wants filled.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AttachGroup {
@@ -81,8 +85,8 @@ pub struct Reallocate;
 #[rtype(result = "Vec<HostSessionStatus>")]
 pub struct GetHostSessionStatus;
 
-/// Reports that a known host sent `Hello`. If the host already has an open session with a different boot id, returns that session: a second
-/// machine may be using the same identity.
+/// Reports that a known host sent `Hello`. If the host already has an open session with a different
+/// boot id, returns that session: a second machine may be using the same identity.
 #[derive(Debug, Message)]
 #[rtype(result = "Option<SessionHandle>")]
 pub struct HostHello {
@@ -121,7 +125,8 @@ impl HostRegistry {
         HostRegistry { engine, builder, core, sessions: BTreeMap::new(), groups: BTreeMap::new() }
     }
 
-    /// Runs `decide` on [`Hosts`] and the current cluster state, and carries out the resulting effects.
+    /// Runs `decide` on [`Hosts`] and the current cluster state, and carries out the resulting
+    /// effects.
     fn decide<D: IntoIterator<Item = Effect>>(
         &mut self,
         ctx: &mut Context<Self>,
@@ -168,7 +173,13 @@ impl HostRegistry {
         }
     }
 
-    fn launch(&self, session: u64, node: NodeKey, attempts: Vec<AttemptRef>, ctx: &mut Context<Self>) {
+    fn launch(
+        &self,
+        session: u64,
+        node: NodeKey,
+        attempts: Vec<AttemptRef>,
+        ctx: &mut Context<Self>,
+    ) {
         let Some(session) = self.sessions.get(&session).cloned() else { return };
         let builder = self.builder.clone();
         let engine = self.engine.clone();
@@ -184,7 +195,10 @@ impl HostRegistry {
         // Every new leader sees expired leases for hosts that were lost or removed long ago.
         let name = |host| {
             self.engine.read(|cluster| {
-                cluster.host(host).filter(|host| host.state != HostState::Lost).map(|host| host.name.clone())
+                cluster
+                    .host(host)
+                    .filter(|host| host.state != HostState::Lost)
+                    .map(|host| host.name.clone())
             })
         };
         match proposal {
@@ -205,10 +219,13 @@ impl HostRegistry {
             for action in proposal.actions() {
                 match engine.propose(keys::CLUSTER, action).await {
                     Ok(Ok(_)) => {}
-                    Ok(Err(refusal)) => tracing::debug!(%refusal, "host command rejected as outdated"),
+                    Ok(Err(refusal)) => {
+                        tracing::debug!(%refusal, "host command rejected as outdated")
+                    }
                     Err(error) => {
                         is_taken = false;
-                        // Retries of `HostLost` may continue for hours, so log only its first failure.
+                        // Retries of `HostLost` may continue for hours, so log only its first
+                        // failure.
                         if !matches!(
                             proposal,
                             Proposal::HostLost { is_again: true, .. }
@@ -219,7 +236,9 @@ impl HostRegistry {
                                 Proposal::LeaseExpired { .. } | Proposal::HostUnknown { .. } => {
                                     "that a host is not connected"
                                 }
-                                Proposal::LeaseSettled { .. } => "that all hosts have the new lease",
+                                Proposal::LeaseSettled { .. } => {
+                                    "that all hosts have the new lease"
+                                }
                                 Proposal::RebootDue { .. } => "that a machine can reboot",
                                 Proposal::Allocate(_) => "which hosts carry the nodes of pools",
                             };
@@ -232,7 +251,9 @@ impl HostRegistry {
             (proposal, is_taken)
         };
         ctx.spawn(work.into_actor(self).map(|(proposal, is_taken), this, ctx| {
-            this.decide(ctx, |core, now, cluster| core.on_answer(now, cluster, &proposal, is_taken));
+            this.decide(ctx, |core, now, cluster| {
+                core.on_answer(now, cluster, &proposal, is_taken)
+            });
         }));
     }
 }

@@ -1,10 +1,14 @@
-//! One host's session with the leader: a handshake (`Hello`, `Welcome`), then numbered frames in both directions.
+//! One host's session with the leader: a handshake (`Hello`, `Welcome`), then numbered frames in
+//! both directions.
 //!
-//! A session proposes its host's reports itself and acknowledges a report only once it is durable, so reports never depend on a pool's
-//! actors. The state holds everything that the host should do, so a session that falls behind is simply ended: the host reconnects, and
-//! comparing its inventory (its nodes and attempts) with the cluster state shows what is missing.
+//! A session proposes its host's reports itself and acknowledges a report only once it is durable,
+//! so reports never depend on a pool's actors. The state holds everything that the host should do,
+//! so a session that falls behind is simply ended: the host reconnects, and comparing its inventory
+//! (its nodes and attempts) with the cluster state shows what is missing.
 
-use super::host_registry::{AskLevel, HostHello, HostRegistry, IsNewest, Renew, SessionDown, SessionUp};
+use super::host_registry::{
+    AskLevel, HostHello, HostRegistry, IsNewest, Renew, SessionDown, SessionUp,
+};
 use super::messages::MessageBuilder;
 use super::wire::Wire;
 use crate::clock;
@@ -20,9 +24,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use lote_shared::model::{AccountId, HostKey};
 use lote_shared::network::{ReceiveHalf, SendHalf, Stream};
 use lote_shared::protocol::host::{
-    Answer, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease, PROTOCOL, Welcome,
+    Answer, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease, PROTOCOL,
+    Welcome,
 };
-use lote_shared::protocol::session::{self, Accept, Acks, Inbox, Limits, Outbox, Resume, Session, SessionId};
+use lote_shared::protocol::session::{
+    self, Accept, Acks, Inbox, Limits, Outbox, Resume, Session, SessionId,
+};
 use rand::Rng;
 use std::future::Future;
 use std::pin::Pin;
@@ -33,7 +40,8 @@ use tokio::sync::{Notify, mpsc, watch};
 
 /// Maximum number of messages queued for a host. If the queue overflows, the session ends.
 const QUEUE_MAX: usize = 4_096;
-/// Maximum number of one host's reports that are proposed but not yet committed. At this limit the session stops reading.
+/// Maximum number of one host's reports that are proposed but not yet committed. At this limit the
+/// session stops reading.
 const PROPOSALS_MAX: usize = 256;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const BUSY_WAIT: Duration = Duration::from_millis(20);
@@ -78,8 +86,8 @@ pub struct SessionHandle {
 }
 
 impl SessionHandle {
-    /// Queues a message for the host. If the queue is full, ends the session. No work is lost: the next session compares the host's
-    /// inventory (its nodes and attempts) with the state.
+    /// Queues a message for the host. If the queue is full, ends the session. No work is lost: the
+    /// next session compares the host's inventory (its nodes and attempts) with the state.
     pub fn send(&self, message: LeaderMessage) {
         if self.queue.try_send(message).is_err() {
             self.end();
@@ -90,8 +98,8 @@ impl SessionHandle {
         self.end.send_replace(true);
     }
 
-    /// Pings the host and returns whether any frame arrives in time. A rebooted machine has no process that could
-    /// answer, and its kernel resets the old connection.
+    /// Pings the host and returns whether any frame arrives in time. A rebooted machine has no
+    /// process that could answer, and its kernel resets the old connection.
     async fn is_alive(&self) -> bool {
         let mut heard = self.heard.clone();
         heard.mark_unchanged();
@@ -141,11 +149,13 @@ pub async fn redirect(directions: LeaderRedirect, mut stream: Stream) {
     let _ = tokio::time::timeout(HELLO_TIMEOUT, exchange).await;
 }
 
-/// Greets the host, and returns the session number, the session and the host's `Hello`. Sessions are never resumed: the leader finds
-/// missed messages by comparing the host's inventory with the state.
+/// Greets the host, and returns the session number, the session and the host's `Hello`. Sessions
+/// are never resumed: the leader finds missed messages by comparing the host's inventory with the
+/// state.
 ///
-/// The session number is allocated before the host can answer. So it is greater than the number of every session that the host abandoned
-/// earlier, even if their `Hello` messages arrive out of order.
+/// The session number is allocated before the host can answer. So it is greater than the number of
+/// every session that the host abandoned earlier, even if their `Hello` messages arrive out of
+/// order.
 async fn greet(stream: &mut Stream) -> Result<(u64, Session<()>, Hello), Error> {
     static NEXT_SESSION: AtomicU64 = AtomicU64::new(1);
     let offer: Resume = stream.receive().await?.ok_or(Error::Closed)?;
@@ -157,8 +167,8 @@ async fn greet(stream: &mut Stream) -> Result<(u64, Session<()>, Hello), Error> 
     Ok((number, session, hello))
 }
 
-/// Performs the I/O of a host's handshake. Returns the host's key and the differences between the nodes and attempts that the host reports
-/// and those in the cluster state.
+/// Performs the I/O of a host's handshake. Returns the host's key and the differences between the
+/// nodes and attempts that the host reports and those in the cluster state.
 async fn admit(
     parts: &SessionContext,
     session: u64,
@@ -166,18 +176,21 @@ async fn admit(
 ) -> Result<(HostKey, Box<Reconciliation>), Error> {
     let mut response = Response::Begin;
     loop {
-        response = match parts.engine.read(|cluster| handshake.next(clock::wall(), cluster, response)) {
-            // Ping the host's old session to tell a duplicate machine from a reboot. Both have a new boot id, but after a reboot the old
-            // session does not answer.
+        response = match parts
+            .engine
+            .read(|cluster| handshake.next(clock::wall(), cluster, response))
+        {
+            // Ping the host's old session to tell a duplicate machine from a reboot. Both have a
+            // new boot id, but after a reboot the old session does not answer.
             Request::Probe { host, boot } => {
                 match parts.registry.send(HostHello { host, session, boot }).await {
                     Ok(Some(open)) => Response::IsCopied(open.is_alive().await),
                     _ => Response::IsCopied(false),
                 }
             }
-            Request::CheckNewest { host } => {
-                Response::IsNewest(parts.registry.send(IsNewest { host, session }).await.unwrap_or(false))
-            }
+            Request::CheckNewest { host } => Response::IsNewest(
+                parts.registry.send(IsNewest { host, session }).await.unwrap_or(false),
+            ),
             Request::Propose { account, action } => {
                 let reply = parts.engine.propose(account, action).await?;
                 if let Err(refusal) = &reply {
@@ -201,7 +214,8 @@ async fn welcome_and_run(
     let mut handshake = Handshake::new(peer.to_owned(), hello);
     let admitted = admit(parts, number, &mut handshake).await;
     let hello = handshake.hello();
-    if let Err(Error::Rejected(rejection @ (Rejection::Copied | Rejection::Refused(_)))) = &admitted {
+    if let Err(Error::Rejected(rejection @ (Rejection::Copied | Rejection::Refused(_)))) = &admitted
+    {
         if *rejection == Rejection::Copied {
             tracing::error!(%peer, name = %hello.name, "refused a second machine that has the identity of a connected host");
         }
@@ -219,7 +233,11 @@ async fn welcome_and_run(
         host,
         lease_ms,
         now: clock::wall(),
-        grants: plan.nodes.iter().filter_map(|node| parts.builder.grant(&parts.engine, *node)).collect(),
+        grants: plan
+            .nodes
+            .iter()
+            .filter_map(|node| parts.builder.grant(&parts.engine, *node))
+            .collect(),
         keep: plan.keep,
         storage_endpoints: parts.builder.storage_endpoints(&parts.engine),
         members: members.see().to_vec(),
@@ -240,10 +258,16 @@ async fn welcome_and_run(
             handle.send(chunk);
         }
     }
-    // Wait until the registry has handled each message caused by a host; this applies back-pressure to the host. An error only means that
-    // the registry has stopped, so it can be ignored.
-    let welcomed =
-        WelcomedHost { lease_ms, host, session: number, boot: hello.boot, nodes: plan.nodes, attempts };
+    // Wait until the registry has handled each message caused by a host; this applies back-pressure
+    // to the host. An error only means that the registry has stopped, so it can be ignored.
+    let welcomed = WelcomedHost {
+        lease_ms,
+        host,
+        session: number,
+        boot: hello.boot,
+        nodes: plan.nodes,
+        attempts,
+    };
     let up = SessionUp { handle: handle.clone(), welcomed };
     let _ = parts.registry.send(up).await;
     tracing::info!(%peer, host = %host, name = %hello.name, "host connected");
@@ -256,7 +280,8 @@ async fn welcome_and_run(
     outcome
 }
 
-/// Sends the host the whole member list after each change. Pauses in between, so that changes are batched while many hosts join.
+/// Sends the host the whole member list after each change. Pauses in between, so that changes are
+/// batched while many hosts join.
 async fn tell_members(parts: &SessionContext, mut members: Directory, handle: &SessionHandle) {
     while members.changed().await {
         let members = members.see().to_vec();
@@ -297,7 +322,8 @@ async fn converse(
     }
 }
 
-/// Writes frames to the host. Leases and acknowledgements go first: they are small and must not wait behind large batches of tasks.
+/// Writes frames to the host. Leases and acknowledgements go first: they are small and must not
+/// wait behind large batches of tasks.
 async fn write(
     send: &mut SendHalf,
     wire: &Wire,
@@ -374,8 +400,8 @@ async fn read(
     }
 }
 
-/// Acknowledges a host's report once it is committed or permanently refused. If the outcome is unknown, ends the session, so that the host
-/// resends the report.
+/// Acknowledges a host's report once it is committed or permanently refused. If the outcome is
+/// unknown, ends the session, so that the host resends the report.
 async fn settle(
     inbox: &mut Inbox,
     number: u64,
@@ -391,9 +417,9 @@ async fn settle(
     Ok(())
 }
 
-/// Answers a ping by renewing the host's lease. First reads the clock, then has a quorum confirm that *this* member still leads in the
-/// session's term. So the lease counts from before the confirmation. A partitioned or deposed leader gets no confirmation and grants no
-/// lease.
+/// Answers a ping by renewing the host's lease. First reads the clock, then has a quorum confirm
+/// that *this* member still leads in the session's term. So the lease counts from before the
+/// confirmation. A partitioned or deposed leader gets no confirmation and grants no lease.
 async fn answer_ping(
     parts: &SessionContext,
     handle: &SessionHandle,
@@ -410,7 +436,8 @@ async fn answer_ping(
     control.send(WriterControl::Lease(lease)).await.map_err(|_| Error::Ended)
 }
 
-/// Handles one host message. Proposals are submitted here, in order; the caller awaits the returned future.
+/// Handles one host message. Proposals are submitted here, in order; the caller awaits the returned
+/// future.
 async fn take(
     parts: &SessionContext,
     handle: &SessionHandle,
@@ -446,7 +473,8 @@ async fn take(
     })))
 }
 
-/// Submits an action, waiting for room in the engine's queue. The host's stream is not read during the wait, which gives back-pressure.
+/// Submits an action, waiting for room in the engine's queue. The host's stream is not read during
+/// the wait, which gives back-pressure.
 async fn submit(
     parts: &SessionContext,
     account: AccountId,

@@ -1,4 +1,5 @@
-//! Signs the URLs of files that a task accesses with its own identity: unsigned URLs in containers that the pool's tasks may use.
+//! Signs the URLs of files that a task accesses with its own identity: unsigned URLs in containers
+//! that the pool's tasks may use.
 
 use super::messages::MessageBuilder;
 use crate::auth::bearer::Container;
@@ -19,8 +20,8 @@ pub struct Identity<'a> {
 }
 
 impl Identity<'_> {
-    /// Signs the URLs of files that name an identity. A URL that this identity may not use stays unsigned, so access to it is refused
-    /// later.
+    /// Signs the URLs of files that name an identity. A URL that this identity may not use stays
+    /// unsigned, so access to it is refused later.
     pub fn sign(
         self,
         builder: &MessageBuilder,
@@ -29,7 +30,9 @@ impl Identity<'_> {
         outputs: &mut [OutputFile],
     ) {
         let inputs = files.iter_mut().filter_map(|file| match &mut file.source {
-            ResourceSource::HttpUrl(url) | ResourceSource::ContainerUrl { url, .. } => Some((url, "rl")),
+            ResourceSource::HttpUrl(url) | ResourceSource::ContainerUrl { url, .. } => {
+                Some((url, "rl"))
+            }
             _ => None,
         });
         let outputs = outputs.iter_mut().map(|file| (&mut file.destination.url, "racwl"));
@@ -40,13 +43,22 @@ impl Identity<'_> {
 
     /// Whether the job is owned by a user who has `right` on this container.
     pub fn owns(self, engine: &Engine, container: &str, right: Right) -> bool {
-        self.person
-            .is_some_and(|person| container_rights::has_right(engine, self.account, container, right, person))
+        self.person.is_some_and(|person| {
+            container_rights::has_right(engine, self.account, container, right, person)
+        })
     }
 
-    pub fn sign_url(self, builder: &MessageBuilder, engine: &Engine, url: &mut String, permissions: &str) {
+    pub fn sign_url(
+        self,
+        builder: &MessageBuilder,
+        engine: &Engine,
+        url: &mut String,
+        permissions: &str,
+    ) {
         if let (plain, Some(_)) = identity_url::split(url) {
-            *url = self.signed(builder, engine, plain, permissions).unwrap_or_else(|| plain.to_owned());
+            *url = self
+                .signed(builder, engine, plain, permissions)
+                .unwrap_or_else(|| plain.to_owned());
         }
     }
 
@@ -60,15 +72,18 @@ impl Identity<'_> {
         if !builder.storage_endpoints(engine).iter().any(|own| url.starts_with(own)) {
             return None;
         }
-        let name =
-            engine.read(|cluster| cluster.account(self.account).map(|account| account.name.clone()))?;
+        let name = engine
+            .read(|cluster| cluster.account(self.account).map(|account| account.name.clone()))?;
         let parts = address::split(url)?;
         let hints = Hints { host: Some(parts.host), claimed: None, default: &name };
         let named = address::locate(parts.path, hints, |known| known == name).ok()?;
         let container = named.container.filter(|_| named.account == name)?;
-        let may = |known: &&Container| known.name == container && !(known.read_only && permissions != "rl");
+        let may = |known: &&Container| {
+            known.name == container && !(known.read_only && permissions != "rl")
+        };
         let right = if permissions == "rl" { Right::Read } else { Right::Change };
-        if !self.containers.iter().any(|known| may(&known)) && !self.owns(engine, &container, right) {
+        if !self.containers.iter().any(|known| may(&known)) && !self.owns(engine, &container, right)
+        {
             return None;
         }
         let query = builder.container_query(engine, self.account, &container, permissions);

@@ -1,8 +1,8 @@
-//! Finds the files that tasks read from the cluster's own storage, and the nodes that hold them. Used by
-//! [`crate::scheduling::locality`] and `lote inspect task`.
+//! Finds the files that tasks read from the cluster's own storage, and the nodes that hold them.
+//! Used by [`crate::scheduling::locality`] and `lote inspect task`.
 //!
-//! Counts only whole files that hosts fetch from one another. Small files are left out, and URL signatures are not checked for expiry:
-//! neither makes much difference.
+//! Counts only whole files that hosts fetch from one another. Small files are left out, and URL
+//! signatures are not checked for expiry: neither makes much difference.
 
 use super::messages::MessageBuilder;
 use crate::data::address;
@@ -31,18 +31,24 @@ impl InputLocator {
         InputLocator { engine, builder, holdings }
     }
 
-    /// Returns the large input files of each of `tasks`. Reads the store, so it runs on a blocking thread.
+    /// Returns the large input files of each of `tasks`. Reads the store, so it runs on a blocking
+    /// thread.
     pub fn of(&self, tasks: &[TaskKey]) -> TaskInputs {
         let endpoints = self.builder.storage_endpoints(&self.engine);
         let inputs = |task: TaskKey| {
-            let account = self.engine.read(|cluster| Some(cluster.job(cluster.task(task)?.job)?.account))?;
+            let account =
+                self.engine.read(|cluster| Some(cluster.job(cluster.task(task)?.job)?.account))?;
             let spec = self.engine.task_spec(account, task).ok()??;
-            Some(self.engine.read(|cluster| of_files(cluster, account, &endpoints, &spec.resource_files)))
+            Some(
+                self.engine
+                    .read(|cluster| of_files(cluster, account, &endpoints, &spec.resource_files)),
+            )
         };
         tasks.iter().map(|task| (*task, inputs(*task).unwrap_or_default().into())).collect()
     }
 
-    /// Resolves a URL of this cluster's storage to account, container and blob (empty for a container URL).
+    /// Resolves a URL of this cluster's storage to account, container and blob (empty for a
+    /// container URL).
     pub fn named(&self, url: &str) -> Option<(AccountId, String, String)> {
         let endpoints = self.builder.storage_endpoints(&self.engine);
         self.engine.read(|cluster| named(cluster, &endpoints, url))
@@ -69,7 +75,9 @@ fn of_files(
     for file in files.iter().take(FILES_MAX) {
         let found = match &file.source {
             ResourceSource::HttpUrl(url) => named(cluster, endpoints, url)
-                .and_then(|(account, container, blob)| cluster.blobs().blob(account, &container, &blob).ok())
+                .and_then(|(account, container, blob)| {
+                    cluster.blobs().blob(account, &container, &blob).ok()
+                })
                 .map(|blob| vec![blob.content]),
             ResourceSource::ContainerUrl { url, prefix } => named(cluster, endpoints, url)
                 .map(|(account, container, _)| contents(cluster, account, &container, prefix)),
@@ -101,10 +109,16 @@ fn contents(cluster: &Cluster, account: AccountId, container: &str, prefix: &str
     page.map(|page| page.items.into_iter().filter_map(blob).collect()).unwrap_or_default()
 }
 
-/// Resolves a URL below one of `endpoints` to account, container and blob (empty for a container URL).
-fn named(cluster: &Cluster, endpoints: &[String], url: &str) -> Option<(AccountId, String, String)> {
-    let end =
-        endpoints.iter().find(|end| url.strip_prefix(*end).is_some_and(|rest| rest.starts_with('/')))?;
+/// Resolves a URL below one of `endpoints` to account, container and blob (empty for a container
+/// URL).
+fn named(
+    cluster: &Cluster,
+    endpoints: &[String],
+    url: &str,
+) -> Option<(AccountId, String, String)> {
+    let end = endpoints
+        .iter()
+        .find(|end| url.strip_prefix(*end).is_some_and(|rest| rest.starts_with('/')))?;
     let (_, name) = end.rsplit_once('/')?;
     let (account, _) = cluster.account_by_name(name)?;
     let parts = address::split(url)?;

@@ -1,8 +1,10 @@
-//! Runs the leader's actors only while this member leads: one [`Tree`] of actors for each term of leadership.
+//! Runs the leader's actors only while this member leads: one [`Tree`] of actors for each term of
+//! leadership.
 //!
-//! A tree is built once this member leads and has applied all entries of earlier terms. It is dropped when leadership is lost or the term
-//! changes, even if the loss itself went unnoticed. A separate task does both, so requests do not wait for them: during a change, callers
-//! find no tree, and hosts reconnect later.
+//! A tree is built once this member leads and has applied all entries of earlier terms. It is
+//! dropped when leadership is lost or the term changes, even if the loss itself went unnoticed. A
+//! separate task does both, so requests do not wait for them: during a change, callers find no
+//! tree, and hosts reconnect later.
 
 use super::cluster_supervisor::GroupStatus;
 use super::faults::Faults;
@@ -47,7 +49,8 @@ pub struct LeaderTree {
 }
 
 impl LeaderTree {
-    /// Starts a task that builds and drops the actor tree as `leadership` changes. Needs a running actix system.
+    /// Starts a task that builds and drops the actor tree as `leadership` changes. Needs a running
+    /// actix system.
     pub fn start(parts: LeaderParts, leadership: watch::Receiver<Leadership>) -> LeaderTree {
         let (stop, stopped) = watch::channel(false);
         let (publish, current) = watch::channel(None);
@@ -61,7 +64,8 @@ impl LeaderTree {
         self.leadership.borrow().clone()
     }
 
-    /// The context for a host's new session; `None` if this member does not lead or its actor tree is not ready in time.
+    /// The context for a host's new session; `None` if this member does not lead or its actor tree
+    /// is not ready in time.
     pub async fn session_parts(&self) -> Option<SessionContext> {
         if !self.leadership.borrow().is_ours {
             return None;
@@ -125,7 +129,11 @@ async fn follow(
             }
             if let Some(term) = next {
                 tracing::info!(term, "this coordinator leads and starts scheduling");
-                publish.send_replace(Some(Arc::new(Tree::start(tree_of(&parts, term, &leadership)))));
+                publish.send_replace(Some(Arc::new(Tree::start(tree_of(
+                    &parts,
+                    term,
+                    &leadership,
+                )))));
             }
             term = next;
             // Check the leadership again: it may have changed while the old tree was stopping.

@@ -1,7 +1,9 @@
-//! Builds messages for hosts from committed assignments: task chunks (batches of tasks to run) and node grants (orders to run a node).
+//! Builds messages for hosts from committed assignments: task chunks (batches of tasks to run) and
+//! node grants (orders to run a node).
 //!
-//! Commands, files and environments are read from the store, the rest from the in-memory state. Data that tasks share is sent once.
-//! A resource file that names a container of the account's own storage gets a URL with a SAS here, so nodes never hold an account key.
+//! Commands, files and environments are read from the store, the rest from the in-memory state.
+//! Data that tasks share is sent once. A resource file that names a container of the account's own
+//! storage gets a URL with a SAS here, so nodes never hold an account key.
 
 use super::identities::Identity;
 use super::{mounts, packages, users};
@@ -25,11 +27,12 @@ use lote_shared::versions::process::to_shell_line;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait in the node's queue.
+/// Lifetime in milliseconds of a signed URL (SAS) for a node: longer than a task should ever wait
+/// in the node's queue.
 const SAS_VALID_MS: u64 = 24 * 3_600_000;
 
-/// Maximum estimated size in bytes of one batch of tasks sent to a host. The value is half the message limit, to leave room for data that
-/// `weigh` does not count.
+/// Maximum estimated size in bytes of one batch of tasks sent to a host. The value is half the
+/// message limit, to leave room for data that `weigh` does not count.
 const CHUNK_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -38,7 +41,8 @@ struct Endpoints {
     batch: String,
     /// Blob endpoint without the account and without a final slash.
     blob: String,
-    /// The PEM certificate of the CA that signed the endpoints' TLS certificates; `None` for plain HTTP.
+    /// The PEM certificate of the CA that signed the endpoints' TLS certificates; `None` for plain
+    /// HTTP.
     authority: Option<String>,
     /// The domain under which each account has its own host name; see [`Front`].
     domain: Option<String>,
@@ -47,18 +51,22 @@ struct Endpoints {
 }
 
 impl Endpoints {
-    /// Returns alternative URLs for the account's storage at `base`: one under the account's own domain name, and two for each load
-    /// balancer (with the port of `base`, and with the scheme's default port).
+    /// Returns alternative URLs for the account's storage at `base`: one under the account's own
+    /// domain name, and two for each load balancer (with the port of `base`, and with the scheme's
+    /// default port).
     fn other_names(&self, base: &str, account: &str) -> Vec<String> {
         let Some((scheme, place)) = base.split_once("://") else { return Vec::new() };
         let port = place.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         let port = port.map(|(_, port)| format!(":{port}")).unwrap_or_default();
-        let own = self.domain.iter().map(|domain| format!("{scheme}://{account}.blob.{domain}{port}"));
+        let own =
+            self.domain.iter().map(|domain| format!("{scheme}://{account}.blob.{domain}{port}"));
         // Skip wildcard names: the concrete names that they stand for are unknown.
-        let names = self.names.iter().filter(|name| !name.starts_with('*')).map(|name| name.to_lowercase());
+        let names =
+            self.names.iter().filter(|name| !name.starts_with('*')).map(|name| name.to_lowercase());
         let hosts = names.map(|name| if name.contains(':') { format!("[{name}]") } else { name });
-        let balanced = hosts
-            .flat_map(|host| [port.as_str(), ""].map(|port| format!("{scheme}://{host}{port}/{account}")));
+        let balanced = hosts.flat_map(|host| {
+            [port.as_str(), ""].map(|port| format!("{scheme}://{host}{port}/{account}"))
+        });
         own.chain(balanced).collect()
     }
 }
@@ -84,8 +92,8 @@ impl MessageBuilder {
         self.0.authority.as_deref()
     }
 
-    /// Builds the messages (batches of tasks) for attempts that were just assigned to `node`; empty if no assignment is still valid. Reads
-    /// the store, so it runs on a blocking thread.
+    /// Builds the messages (batches of tasks) for attempts that were just assigned to `node`; empty
+    /// if no assignment is still valid. Reads the store, so it runs on a blocking thread.
     pub async fn build(
         &self,
         engine: &Engine,
@@ -99,7 +107,12 @@ impl MessageBuilder {
     }
 
     /// Like [`MessageBuilder::build`], but runs on the calling thread.
-    fn messages(&self, engine: &Engine, node: NodeKey, attempts: &[AttemptRef]) -> Vec<LeaderMessage> {
+    fn messages(
+        &self,
+        engine: &Engine,
+        node: NodeKey,
+        attempts: &[AttemptRef],
+    ) -> Vec<LeaderMessage> {
         let mut bytes = 0;
         let message = self.message(engine, node, attempts, &mut bytes);
         if bytes <= CHUNK_BYTES_MAX || attempts.len() < 2 {
@@ -163,7 +176,8 @@ impl MessageBuilder {
                 engine.read(|cluster| crate::folders::complete(cluster, one.job, producer, part, &mut spec));
             }
             if let Part::Coordination { number, .. } = part {
-                // Drop the process settings: they apply to the task's main command, not to its coordination command.
+                // Drop the process settings: they apply to the task's main command, not to its
+                // coordination command.
                 let folder = spec.process.take().and_then(|process| process.folder);
                 if number > 0 && engine.read(|cluster| cluster.needs_folder_on_each_host(one.job)) {
                     spec.assignment.get_or_insert_default().needed_folder = folder;
@@ -185,28 +199,35 @@ impl MessageBuilder {
             let account = cluster.account(node.account)?.name.clone();
             let cores = cores_of(cluster, &node, &self.0.catalogue);
             let start_task = pool.spec.start_task.clone();
-            let start_task = if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity))
-            {
-                mounts::add(&pool.spec.others, start_task)
-            } else {
-                start_task
-            };
+            let start_task =
+                if cluster.host(node.host).is_some_and(|host| !is_first_release(&host.capacity)) {
+                    mounts::add(&pool.spec.others, start_task)
+                } else {
+                    start_task
+                };
             Some((node, pool.id.to_string(), account, cores, start_task))
         })?;
         let start_task = start_task.map(|mut start: StartTask| {
-            let containers = engine.read(|cluster| bearer::containers_in(cluster.pool_metadata(record.pool)));
-            let identity = Identity { account: record.account, person: None, containers: &containers };
+            let containers =
+                engine.read(|cluster| bearer::containers_in(cluster.pool_metadata(record.pool)));
+            let identity =
+                Identity { account: record.account, person: None, containers: &containers };
             self.sign_auto_storage(engine, identity, &mut start.resource_files);
             identity.sign(self, engine, &mut start.resource_files, &mut []);
             if let Some(container) = &mut start.container {
                 engine.read(|cluster| add_registries(cluster, node, container));
             }
-            if let Some(identity) = engine.read(|cluster| users::meant(cluster, node, &start.user_identity)) {
+            if let Some(identity) =
+                engine.read(|cluster| users::meant(cluster, node, &start.user_identity))
+            {
                 start.user_identity = identity;
             }
-            let packages =
-                engine.read(|cluster| packages::meant(cluster, node, &[], None)).unwrap_or_default();
-            let url = |container: &str, blob: &str| self.blob_url(engine, record.account, container, blob);
+            let packages = engine
+                .read(|cluster| packages::meant(cluster, node, &[], None))
+                .unwrap_or_default();
+            let url = |container: &str, blob: &str| {
+                self.blob_url(engine, record.account, container, blob)
+            };
             packages::add(packages, &mut start.resource_files, &mut start.environment, url);
             start
         });
@@ -224,23 +245,29 @@ impl MessageBuilder {
         })
     }
 
-    /// Returns the URL prefixes of every account's storage at every coordinator, for sending to hosts.
+    /// Returns the URL prefixes of every account's storage at every coordinator, for sending to
+    /// hosts.
     pub fn storage_endpoints(&self, engine: &Engine) -> Vec<String> {
         engine.read(|cluster| {
-            let told =
-                cluster.coordinators().filter_map(|member| Some(member.endpoints.as_ref()?.blob.clone()));
+            let told = cluster
+                .coordinators()
+                .filter_map(|member| Some(member.endpoints.as_ref()?.blob.clone()));
             let bases: BTreeSet<String> = told.chain([self.0.blob.clone()]).collect();
             let accounts = cluster.accounts().map(|(_, record)| &record.name);
             let of_account = |name: &'_ String| {
                 let others = bases.iter().flat_map(|base| self.0.other_names(base, name));
-                bases.iter().map(|base| format!("{base}/{name}")).chain(others).collect::<BTreeSet<_>>()
+                bases
+                    .iter()
+                    .map(|base| format!("{base}/{name}"))
+                    .chain(others)
+                    .collect::<BTreeSet<_>>()
             };
             accounts.flat_map(of_account).collect()
         })
     }
 
-    /// Gives signed URLs to resource files that name a container of the account's own storage. Containers that the job's owner may not read
-    /// stay unsigned, so the host refuses them.
+    /// Gives signed URLs to resource files that name a container of the account's own storage.
+    /// Containers that the job's owner may not read stay unsigned, so the host refuses them.
     fn sign_auto_storage(&self, engine: &Engine, identity: Identity, files: &mut [ResourceFile]) {
         for file in files {
             if let ResourceSource::AutoStorage { container, prefix } = &file.source
@@ -260,12 +287,14 @@ impl MessageBuilder {
 
     /// Returns a URL with read and list permission for a container of the account's own storage.
     fn container_url(&self, engine: &Engine, account: AccountId, container: &str) -> String {
-        let name = engine.read(|cluster| cluster.account(account).map(|account| account.name.clone()));
+        let name =
+            engine.read(|cluster| cluster.account(account).map(|account| account.name.clone()));
         let query = self.container_query(engine, account, container, "rl");
         format!("{}/{}/{container}?{query}", self.0.blob, name.unwrap_or_default())
     }
 
-    /// Returns the SAS query string with which a host accesses a container of the account's own storage.
+    /// Returns the SAS query string with which a host accesses a container of the account's own
+    /// storage.
     pub fn container_query(
         &self,
         engine: &Engine,
@@ -288,14 +317,16 @@ impl MessageBuilder {
     }
 }
 
-/// Whether the node's worker understands the `process` field of a task's spec. An older worker needs a shell command line instead.
+/// Whether the node's worker understands the `process` field of a task's spec. An older worker
+/// needs a shell command line instead.
 fn reads_process(cluster: &Cluster, node: NodeKey) -> bool {
     cluster.node(node).is_some_and(|node| cluster.host_speaks(node.host, PROCESS_PROTOCOL))
 }
 
 /// Estimates how many bytes a task takes in a message.
 fn weigh(spec: &TaskSpec) -> usize {
-    let environment = spec.environment.iter().map(|setting| setting.name.len() + setting.value.len() + 16);
+    let environment =
+        spec.environment.iter().map(|setting| setting.name.len() + setting.value.len() + 16);
     let inputs = spec.resource_files.iter().map(|file| {
         let source = match &file.source {
             ResourceSource::HttpUrl(url) => url.len(),
@@ -304,11 +335,14 @@ fn weigh(spec: &TaskSpec) -> usize {
         };
         source + file.file_path.len() + 32
     });
-    let outputs = spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
+    let outputs =
+        spec.output_files.iter().map(|file| file.pattern.len() + file.destination.url.len() + 64);
     let parts = environment.chain(inputs).chain(outputs).sum::<usize>();
     let process = spec.process.as_ref().and_then(|process| serde_json::to_string(process).ok());
-    let mounted =
-        spec.assignment.as_ref().and_then(|task| serde_json::to_string(task.mounted.as_ref()?).ok());
+    let mounted = spec
+        .assignment
+        .as_ref()
+        .and_then(|task| serde_json::to_string(task.mounted.as_ref()?).ok());
     parts
         + mounted.map_or(0, |text| text.len())
         + process.map_or(0, |text| text.len())
@@ -317,8 +351,8 @@ fn weigh(spec: &TaskSpec) -> usize {
         + 128
 }
 
-/// Prepends the pool's image registries to the container's registries. The later entry for a server wins, so the container overrides the
-/// pool.
+/// Prepends the pool's image registries to the container's registries. The later entry for a server
+/// wins, so the container overrides the pool.
 fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
     if let Some(pool) = cluster.node(node).and_then(|node| cluster.pool(node.pool)) {
         container.registries.splice(0..0, pool.spec.registries.iter().cloned());
@@ -326,23 +360,35 @@ fn add_registries(cluster: &Cluster, node: NodeKey, container: &mut Container) {
 }
 
 /// Loads a task's spec, and adds a job token to its environment if the task needs one.
-fn task_spec(engine: &Engine, account: AccountId, attempt: AttemptRef, job: JobKey) -> Option<TaskSpec> {
+fn task_spec(
+    engine: &Engine,
+    account: AccountId,
+    attempt: AttemptRef,
+    job: JobKey,
+) -> Option<TaskSpec> {
     let mut spec = engine.task_spec(account, attempt.task).ok()??;
-    // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch API shows them.
-    if spec.process.is_none() && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task) {
+    // A task added later to an `sbatch` job inherits the job's environment variables, as the Batch
+    // API shows them.
+    if spec.process.is_none()
+        && engine.read(|cluster| cluster.first_task(job)) != Some(attempt.task)
+    {
         spec.environment.splice(..0, engine.slurm_variables(job).ok()?);
     }
     let has_token = spec.has_token;
-    let has_identity = has_token || engine.read(|cluster| !bearer::containers_of(cluster, job).is_empty());
+    let has_identity =
+        has_token || engine.read(|cluster| !bearer::containers_of(cluster, job).is_empty());
     if has_identity {
         let key = engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;
         let token = JobToken { account, job, attempt }.sign(&key);
         if has_token {
             spec.environment.retain(|setting| setting.name != token::VARIABLE);
-            spec.environment
-                .push(EnvironmentSetting { name: token::VARIABLE.to_owned(), value: token.clone() });
+            spec.environment.push(EnvironmentSetting {
+                name: token::VARIABLE.to_owned(),
+                value: token.clone(),
+            });
         }
-        // With these variables `DefaultAzureCredential` signs in as the task, unless the task sets its own endpoint.
+        // With these variables `DefaultAzureCredential` signs in as the task, unless the task sets
+        // its own endpoint.
         if !spec.environment.iter().any(|setting| setting.name == "IDENTITY_ENDPOINT") {
             let endpoint = "$AZ_BATCH_ACCOUNT_URL/lote/identity/token".to_owned();
             for (name, value) in [("IDENTITY_ENDPOINT", endpoint), ("IDENTITY_HEADER", token)] {
@@ -395,14 +441,18 @@ mod tests {
         let tasks: Vec<_> = (0..60).map(|n| w.task_with("j", add(n))).collect();
         let attempts = w.assign(node, &tasks);
         let store = MemoryStore::new();
-        let rows: Vec<Write> = w.rows.iter().map(|(key, row)| (key.clone(), Some(row.clone()))).collect();
+        let rows: Vec<Write> =
+            w.rows.iter().map(|(key, row)| (key.clone(), Some(row.clone()))).collect();
         store.write(&rows).unwrap();
         let (engine, _queue) = Engine::new(w.reload(), Arc::new(store));
         let messages = MessageBuilder::new("http://batch/", "http://blob/", &Front::default())
             .messages(&engine, node, &attempts);
         let mut sent = Vec::new();
         for message in &messages {
-            assert!(codec::encode(1, message).unwrap().len() as u64 <= codec::LIMIT_DEFAULT / 2 + 300_000);
+            assert!(
+                codec::encode(1, message).unwrap().len() as u64
+                    <= codec::LIMIT_DEFAULT / 2 + 300_000
+            );
             let LeaderMessage::Run(chunk) = message else { panic!("{message:?}") };
             sent.extend(chunk.tasks.iter().map(|task| task.attempt));
         }

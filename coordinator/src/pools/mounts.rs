@@ -1,10 +1,12 @@
-//! A pool's `mountConfiguration`: the file shares that must appear below a node's mounts directory before the node accepts tasks.
+//! A pool's `mountConfiguration`: the file shares that must appear below a node's mounts directory
+//! before the node accepts tasks.
 
 use lote_shared::model::{Others, ResourceFile, ResourceSource};
 use lote_shared::spec::StartTask;
 use serde_json::Value;
 
-/// Prepends the pool's mounts to the resource files of its start task, creating a start task if the pool has none.
+/// Prepends the pool's mounts to the resource files of its start task, creating a start task if the
+/// pool has none.
 pub fn add(pool: &Others, start: Option<StartTask>) -> Option<StartTask> {
     let mounts = asked(pool);
     if mounts.is_empty() {
@@ -22,11 +24,13 @@ pub fn add(pool: &Others, start: Option<StartTask>) -> Option<StartTask> {
 fn asked(pool: &Others) -> Vec<ResourceFile> {
     let mounts: Vec<Value> = pool.get("mountConfiguration").unwrap_or_default();
     let mount = |mount: &Value| {
-        let (kind, settings) = mount.as_object()?.iter().find(|(_, settings)| settings.is_object())?;
+        let (kind, settings) =
+            mount.as_object()?.iter().find(|(_, settings)| settings.is_object())?;
         let text = |name: &str| settings[name].as_str().unwrap_or_default().to_owned();
         let share = match kind.as_str() {
             "azureFileShareConfiguration" => text("azureFileUrl"),
-            // Give blobfuse shares a name that matches no mount, so that hosts refuse them: hosts look shares up by name.
+            // Give blobfuse shares a name that matches no mount, so that hosts refuse them: hosts
+            // look shares up by name.
             "azureBlobFileSystemConfiguration" => {
                 format!("blobfuse:{}/{}", text("accountName"), text("containerName"))
             }

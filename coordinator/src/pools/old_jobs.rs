@@ -1,4 +1,5 @@
-//! Deletes ended jobs that are past their account's retention period, together with the files that were uploaded for them.
+//! Deletes ended jobs that are past their account's retention period, together with the files that
+//! were uploaded for them.
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
@@ -26,7 +27,8 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
             _ = stop.changed() => return,
             () = tokio::time::sleep(NOTICE) => {}
         }
-        let settings: BTreeMap<AccountId, u64> = engine.read(|cluster| cluster.retentions().collect());
+        let settings: BTreeMap<AccountId, u64> =
+            engine.read(|cluster| cluster.retentions().collect());
         if settings.is_empty() || (settings == known && clock::monotonic() < due) {
             continue;
         }
@@ -34,7 +36,9 @@ pub async fn run(engine: Engine, mut stop: watch::Receiver<bool>) {
         for (account, keep_ms) in &settings {
             match sweep(&engine, *account, *keep_ms).await {
                 Ok(is_all) => is_done &= is_all,
-                Err(error) => tracing::debug!(%error, "could not delete expired jobs; will retry later"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not delete expired jobs; will retry later")
+                }
             }
         }
         due = clock::monotonic() + if is_done { LOOK_EVERY } else { NOTICE };
@@ -46,7 +50,8 @@ fn files_of(job: &JobRecord) -> Option<&str> {
     files_in(&job.spec.metadata)
 }
 
-/// Whether the container holds files that the job's owner uploaded. The check is needed because a job's metadata can name any container.
+/// Whether the container holds files that the job's owner uploaded. The check is needed because a
+/// job's metadata can name any container.
 fn is_sent_for(cluster: &Cluster, job: &JobRecord, name: &str) -> bool {
     let container = cluster.blobs().container(job.account, name);
     name.starts_with(FILES_PREFIX)
@@ -59,7 +64,11 @@ pub(crate) fn files_in(metadata: &[MetadataItem]) -> Option<&str> {
 }
 
 /// Deletes one batch of an account's expired jobs; returns true if there are no more.
-pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> Result<bool, Unavailable> {
+pub(crate) async fn sweep(
+    engine: &Engine,
+    account: AccountId,
+    keep_ms: u64,
+) -> Result<bool, Unavailable> {
     // Propose a no-op to update the cluster's time, which advances only with commands.
     let _ = engine.propose(account, Action::RetryDue { tasks: Vec::new() }).await?;
     let now = engine.read(|cluster| cluster.age_clock()).min(clock::wall());
@@ -68,8 +77,9 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> 
         .into_iter()
         .filter_map(|id| {
             engine.read(|cluster| {
-                let job =
-                    cluster.job_by_id(account, &id).filter(|job| cluster.is_outdated(job, now, keep_ms))?;
+                let job = cluster
+                    .job_by_id(account, &id)
+                    .filter(|job| cluster.is_outdated(job, now, keep_ms))?;
                 Some((
                     id.clone(),
                     files_of(job).filter(|name| is_sent_for(cluster, job, name)).map(str::to_owned),
@@ -80,7 +90,8 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> 
     let is_all = old.len() < TOGETHER_MAX;
     let mut containers = BTreeSet::new();
     for (job, container) in old {
-        let delete = Action::JobDelete { job: job.clone(), condition: Default::default(), force: false };
+        let delete =
+            Action::JobDelete { job: job.clone(), condition: Default::default(), force: false };
         match engine.propose(account, delete).await? {
             Ok(_) => containers.extend(container),
             Err(refusal) => tracing::debug!(%refusal, %job, "could not delete an expired job"),
@@ -103,7 +114,10 @@ pub(crate) async fn sweep(engine: &Engine, account: AccountId, keep_ms: u64) -> 
 async fn still_named(engine: &Engine, account: AccountId) -> BTreeSet<String> {
     let mut named: BTreeSet<String> = engine.read(|cluster| {
         let schedules = cluster.schedules(account, None);
-        schedules.filter_map(|schedule| files_in(&schedule.spec.job.metadata)).map(str::to_owned).collect()
+        schedules
+            .filter_map(|schedule| files_in(&schedule.spec.job.metadata))
+            .map(str::to_owned)
+            .collect()
     });
     for are_over in [false, true] {
         let mut seen = None;
@@ -124,8 +138,14 @@ async fn still_named(engine: &Engine, account: AccountId) -> BTreeSet<String> {
     named
 }
 
-/// Returns up to `most` of an account's jobs that have expired under a retention period of `keep_ms`.
-pub async fn outdated(engine: &Engine, account: AccountId, keep_ms: u64, most: usize) -> Vec<JobId> {
+/// Returns up to `most` of an account's jobs that have expired under a retention period of
+/// `keep_ms`.
+pub async fn outdated(
+    engine: &Engine,
+    account: AccountId,
+    keep_ms: u64,
+    most: usize,
+) -> Vec<JobId> {
     let now = clock::wall();
     let mut found = Vec::new();
     let mut seen = None;

@@ -1,27 +1,31 @@
-//! Prepares application packages for a node (`files-and-storage.md` §8.2). Resolves the package references of a pool and a task to current
-//! versions, and turns them into files to install and environment variables that hold the install paths.
+//! Prepares application packages for a node (`files-and-storage.md` §8.2). Resolves the package
+//! references of a pool and a task to current versions, and turns them into files to install and
+//! environment variables that hold the install paths.
 
 use crate::auth::rights::Right;
 use crate::data::container_rights;
 use crate::state::{ApplicationRecord, Cluster};
 use lote_shared::model::{
-    EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion, ResourceFile,
-    ResourceSource, package_directory,
+    EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion,
+    ResourceFile, ResourceSource, package_directory,
 };
 
 /// A package reference, resolved against the current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ResolvedPackage {
     reference: PackageReference,
-    /// The package's version, and the container and blob that hold its zip file. The error says why the package is unavailable.
+    /// The package's version, and the container and blob that hold its zip file. The error says why
+    /// the package is unavailable.
     package: Result<(PackageVersion, String, String), String>,
-    /// The folder for a package that belongs to the job's owner. The folder is below the node's root, and other users cannot enter it.
+    /// The folder for a package that belongs to the job's owner. The folder is below the node's
+    /// root, and other users cannot enter it.
     private_folder: Option<String>,
 }
 
 /// Resolves the packages of the node's pool plus those of a task; `None` if the node is gone.
 ///
-/// `person` is the user who owns the task's job. That user may use operators' packages and packages that other users have shared.
+/// `person` is the user who owns the task's job. That user may use operators' packages and packages
+/// that other users have shared.
 pub(super) fn meant(
     cluster: &Cluster,
     node: NodeKey,
@@ -29,7 +33,8 @@ pub(super) fn meant(
     person: Option<&Owner>,
 ) -> Option<Vec<ResolvedPackage>> {
     let record = cluster.node(node)?;
-    let mut references: Vec<&PackageReference> = cluster.pool(record.pool)?.spec.packages.iter().collect();
+    let mut references: Vec<&PackageReference> =
+        cluster.pool(record.pool)?.spec.packages.iter().collect();
     for reference in task {
         if !references.contains(&reference) {
             references.push(reference);
@@ -50,11 +55,11 @@ pub(super) fn meant(
             }
             found => found,
         };
-        let stored = package
-            .as_ref()
-            .ok()
-            .and_then(|(_, container, _)| cluster.blobs().container(record.account, container).ok());
-        let owner = stored.and_then(|container| container.owner()).filter(|owner| Some(owner) == person);
+        let stored = package.as_ref().ok().and_then(|(_, container, _)| {
+            cluster.blobs().container(record.account, container).ok()
+        });
+        let owner =
+            stored.and_then(|container| container.owner()).filter(|owner| Some(owner) == person);
         let private_folder = owner
             .filter(|_| cluster.host_speaks(record.host, FAULTS_PROTOCOL))
             .map(|owner| format!("applications/.{}", owner.tag()));
@@ -69,13 +74,18 @@ fn look(
 ) -> Result<(PackageVersion, String, String), String> {
     let application = application.ok_or("the application is not there any more")?;
     match application.meant(reference.version.as_ref()) {
-        Some(package) => Ok((package.version.clone(), package.container.clone(), package.blob.clone())),
-        None if reference.version.is_some() => Err("the application has no such version any more".to_owned()),
+        Some(package) => {
+            Ok((package.version.clone(), package.container.clone(), package.blob.clone()))
+        }
+        None if reference.version.is_some() => {
+            Err("the application has no such version any more".to_owned())
+        }
         None => Err("the application has no default version any more".to_owned()),
     }
 }
 
-/// Prepends packages to the files of a task or start task, and sets their variables. `url` returns the URL of a blob.
+/// Prepends packages to the files of a task or start task, and sets their variables. `url` returns
+/// the URL of a blob.
 pub(super) fn add(
     packages: Vec<ResolvedPackage>,
     files: &mut Vec<ResourceFile>,
@@ -88,9 +98,12 @@ pub(super) fn add(
         let source = match package {
             Err(why) => ResourceSource::NoPackage { reference, why },
             Ok((version, container, blob)) => {
-                let below = private_folder.as_ref().map(|folder| format!("{folder}/")).unwrap_or_default();
-                let directory =
-                    format!("$AZ_BATCH_NODE_ROOT_DIR/{below}{}", package_directory(&application, &version));
+                let below =
+                    private_folder.as_ref().map(|folder| format!("{folder}/")).unwrap_or_default();
+                let directory = format!(
+                    "$AZ_BATCH_NODE_ROOT_DIR/{below}{}",
+                    package_directory(&application, &version)
+                );
                 for name in reference.variables() {
                     environment.retain(|setting| setting.name != name);
                     environment.push(EnvironmentSetting { name, value: directory.clone() });

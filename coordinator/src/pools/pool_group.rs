@@ -1,7 +1,9 @@
-//! The actor that runs a pool's scheduler ([`Group`]). The actor proposes the scheduler's decisions, and tracks the pool's resize timeout.
+//! The actor that runs a pool's scheduler ([`Group`]). The actor proposes the scheduler's
+//! decisions, and tracks the pool's resize timeout.
 //!
-//! This actor sends no assignments to hosts. The host registry does that when the state's events report a committed assignment. So every
-//! attempt is in the state before a node runs it, and reaches the node even if this group stops in between.
+//! This actor sends no assignments to hosts. The host registry does that when the state's events
+//! report a committed assignment. So every attempt is in the state before a node runs it, and
+//! reaches the node even if this group stops in between.
 
 use super::faults::Faults;
 use super::guard::{ActorStep, Guard};
@@ -13,8 +15,8 @@ use crate::leader::{Group, Plan};
 use crate::scheduling::{Decision, gives_up};
 use crate::state::{Outcome, Reply};
 use actix::{
-    Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, MessageResult, Recipient,
-    SpawnHandle, WrapFuture,
+    Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, MessageResult,
+    Recipient, SpawnHandle, WrapFuture,
 };
 use lote_shared::model::{AllocationState, NodeKey, TaskKey};
 use std::sync::Arc;
@@ -113,7 +115,9 @@ impl PoolGroup {
     fn plan(&mut self, ctx: &mut Context<Self>) {
         let core = &mut self.core;
         let holdings = self.parts.inputs.holdings();
-        if let Some(plan) = self.parts.engine.read(|cluster| core.plan(clock::now(), cluster, holdings)) {
+        if let Some(plan) =
+            self.parts.engine.read(|cluster| core.plan(clock::now(), cluster, holdings))
+        {
             self.carry_out(plan, ctx);
         }
     }
@@ -125,7 +129,9 @@ impl PoolGroup {
         };
         for decision in decisions {
             match decision {
-                Decision::Recall { node, attempts } => self.parts.recall.do_send(Recall { node, attempts }),
+                Decision::Recall { node, attempts } => {
+                    self.parts.recall.do_send(Recall { node, attempts })
+                }
                 decision => self.propose(decision, ctx),
             }
         }
@@ -145,8 +151,10 @@ impl PoolGroup {
                 let found = found.unwrap_or(nothing);
                 let core = &mut this.core;
                 let holdings = this.parts.inputs.holdings();
-                let plan =
-                    this.parts.engine.read(|cluster| core.on_found(clock::now(), cluster, holdings, found));
+                let plan = this
+                    .parts
+                    .engine
+                    .read(|cluster| core.on_found(clock::now(), cluster, holdings, found));
                 this.carry_out(plan, ctx);
             });
         }));
@@ -166,7 +174,12 @@ impl PoolGroup {
         }));
     }
 
-    fn answered(&mut self, decision: &Decision, reply: Result<Reply, Unavailable>, ctx: &mut Context<Self>) {
+    fn answered(
+        &mut self,
+        decision: &Decision,
+        reply: Result<Reply, Unavailable>,
+        ctx: &mut Context<Self>,
+    ) {
         self.core.on_answer(decision);
         match reply {
             Ok(reply) => {
@@ -194,8 +207,9 @@ impl PoolGroup {
         }
     }
 
-    /// Sets a timer that reruns the allocation when the pool's resize times out. The cluster-wide `Allocator` decides which nodes to grant
-    /// or revoke and when to give up, because pools compete for the same hosts.
+    /// Sets a timer that reruns the allocation when the pool's resize times out. The cluster-wide
+    /// `Allocator` decides which nodes to grant or revoke and when to give up, because pools
+    /// compete for the same hosts.
     fn watch_resize(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.resize.take() {
             ctx.cancel_future(timer);
@@ -210,7 +224,8 @@ impl PoolGroup {
             this.step(ActorStep::Timer, ctx, |this, ctx| {
                 this.parts.faults.strike(pool, ActorStep::Timer);
                 this.parts.reallocate.do_send(Reallocate);
-                // If the local clock is ahead of the log's timestamps, the resize is still open: check again shortly.
+                // If the local clock is ahead of the log's timestamps, the resize is still open:
+                // check again shortly.
                 this.resize = Some(ctx.notify_later(PoolNews::Changed, RESIZE_ENDS_WITHIN));
             });
         }));
@@ -222,7 +237,8 @@ impl PoolGroup {
 #[rtype(result = "()")]
 struct MakePlan;
 
-/// A timer message from the actor to itself: plan again, because tasks are waiting for free capacity.
+/// A timer message from the actor to itself: plan again, because tasks are waiting for free
+/// capacity.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Replan;
@@ -236,8 +252,13 @@ impl Actor for PoolGroup {
             this.parts.faults.strike(pool, ActorStep::Started);
             this.wake(ctx);
             this.watch_resize(ctx);
-            // The registry replies with the number of task slots that each connected node of the pool wants filled.
-            this.parts.registry.do_send(AttachGroup { pool, generation, group: ctx.address().recipient() });
+            // The registry replies with the number of task slots that each connected node of the
+            // pool wants filled.
+            this.parts.registry.do_send(AttachGroup {
+                pool,
+                generation,
+                group: ctx.address().recipient(),
+            });
         });
     }
 }
@@ -297,7 +318,8 @@ impl Handler<NodeLevel> for PoolGroup {
 impl Handler<Check> for PoolGroup {
     type Result = MessageResult<Check>;
     fn handle(&mut self, _: Check, ctx: &mut Context<Self>) -> Self::Result {
-        // Also plan without any event: a notification may have been dropped, or another node may be able to start a queued task.
+        // Also plan without any event: a notification may have been dropped, or another node may be
+        // able to start a queued task.
         self.step(ActorStep::Handler, ctx, |this, ctx| this.wake(ctx));
         MessageResult(DispatcherStatus {
             nodes: self.core.nodes(),

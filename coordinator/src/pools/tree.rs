@@ -1,8 +1,9 @@
-//! The leader's whole actor tree for one term. It is rebuilt if a root actor fails, and dropped when the term ends ([`super::LeaderTree`]
-//! decides when).
+//! The leader's whole actor tree for one term. It is rebuilt if a root actor fails, and dropped
+//! when the term ends ([`super::LeaderTree`] decides when).
 //!
-//! The root actors ([`ClusterSupervisor`], [`HostRegistry`]) have no supervisor inside actix, so a plain task watches them. If either
-//! stops, the task drops both and rebuilds them from the state. Hosts then reconnect on their own.
+//! The root actors ([`ClusterSupervisor`], [`HostRegistry`]) have no supervisor inside actix, so a
+//! plain task watches them. If either stops, the task drops both and rebuilds them from the state.
+//! Hosts then reconnect on their own.
 
 use super::cluster_supervisor::{ClusterSupervisor, GroupStatus, Inspect, Settings, StateEvents};
 use super::faults::Faults;
@@ -69,7 +70,15 @@ impl Tree {
         let old_jobs = tokio::spawn(old_jobs::run(parts.engine.clone(), stopped.clone()));
         // Spawn on the actix system's thread: arbiters can only be created there.
         let watched = actix::spawn(keep_roots(parts.clone(), publish, stopped));
-        Tree { parts, roots, stop, keeper, autoscaler, old_jobs, watched: Mutex::new(Some(watched)) }
+        Tree {
+            parts,
+            roots,
+            stop,
+            keeper,
+            autoscaler,
+            old_jobs,
+            watched: Mutex::new(Some(watched)),
+        }
     }
 
     /// Waits for the root actors and returns the context for a host's new session.
@@ -104,9 +113,9 @@ impl Tree {
         }
     }
 
-    /// Stops the sessions, the actors and the background tasks; all durable data is in the state. The tasks are aborted, not awaited,
-    /// because they may be waiting for a quorum. That is safe: their proposals are valid only in this leadership term, like all proposals
-    /// of the tree.
+    /// Stops the sessions, the actors and the background tasks; all durable data is in the state.
+    /// The tasks are aborted, not awaited, because they may be waiting for a quorum. That is safe:
+    /// their proposals are valid only in this leadership term, like all proposals of the tree.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         self.keeper.abort();
@@ -126,8 +135,8 @@ async fn keep_roots(
 ) {
     while !*stopped.borrow() {
         let arbiter = Arbiter::new();
-        // Subscribe before the root actors first read the state, so that they miss no events. Missed events would force a resync, which
-        // closes the sessions opened in the meantime.
+        // Subscribe before the root actors first read the state, so that they miss no events.
+        // Missed events would force a resync, which closes the sessions opened in the meantime.
         let events = parts.engine.events();
         let roots = build(&parts, &arbiter);
         let mut pump = tokio::spawn(pump(events, roots.clone()));
@@ -165,18 +174,23 @@ fn build(parts: &TreeParts, arbiter: &Arbiter) -> RootActors {
         recall: registry.clone().recipient(),
         arbiters: ARBITERS,
     };
-    let supervisor =
-        ClusterSupervisor::start_in_arbiter(&arbiter.handle(), move |_| ClusterSupervisor::new(settings));
+    let supervisor = ClusterSupervisor::start_in_arbiter(&arbiter.handle(), move |_| {
+        ClusterSupervisor::new(settings)
+    });
     RootActors { supervisor, registry }
 }
 
-/// Forwards the engine's events to the root actors. If events were missed, tells the actors to reread the state.
+/// Forwards the engine's events to the root actors. If events were missed, tells the actors to
+/// reread the state.
 async fn pump(mut events: Receiver<Arc<Vec<Event>>>, roots: RootActors) {
     loop {
         match events.recv().await {
             Ok(batch) => deliver(&roots, Some(batch)).await,
             Err(RecvError::Lagged(missed)) => {
-                tracing::warn!(missed, "the leader's actors missed events and read the state again");
+                tracing::warn!(
+                    missed,
+                    "the leader's actors missed events and read the state again"
+                );
                 deliver(&roots, None).await;
             }
             Err(RecvError::Closed) => return,
@@ -184,7 +198,8 @@ async fn pump(mut events: Receiver<Arc<Vec<Event>>>, roots: RootActors) {
     }
 }
 
-/// Waits for room in both mailboxes. During the wait, events queue up in the engine's bounded event channel.
+/// Waits for room in both mailboxes. During the wait, events queue up in the engine's bounded event
+/// channel.
 async fn deliver(roots: &RootActors, batch: Option<Arc<Vec<Event>>>) {
     let _ = roots.supervisor.send(StateEvents(batch.clone())).await;
     let _ = roots.registry.send(StateEvents(batch)).await;

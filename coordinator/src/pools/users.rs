@@ -1,17 +1,24 @@
-//! Resolves a task's user identity before the task is sent to a node (`pools-and-nodes.md` §12): replaces a user name with the pool's user
-//! account of that name.
+//! Resolves a task's user identity before the task is sent to a node (`pools-and-nodes.md` §12):
+//! replaces a user name with the pool's user account of that name.
 
 use crate::state::Cluster;
 use lote_shared::model::{ElevationLevel, NodeKey, Others, USERS_LABEL, UserAccount, UserIdentity};
 use lote_shared::versions::host::is_first_release;
 use serde_json::Value;
 
-/// Returns the identity to send to the node's host; `None` if the host is too old to run tasks as the submitting user.
-pub(super) fn meant(cluster: &Cluster, node: NodeKey, identity: &UserIdentity) -> Option<UserIdentity> {
+/// Returns the identity to send to the node's host; `None` if the host is too old to run tasks as
+/// the submitting user.
+pub(super) fn meant(
+    cluster: &Cluster,
+    node: NodeKey,
+    identity: &UserIdentity,
+) -> Option<UserIdentity> {
     let node = cluster.node(node)?;
     let name = match identity {
         UserIdentity::UserName(name) => name,
-        UserIdentity::Person(_) if is_first_release(&cluster.host(node.host)?.capacity) => return None,
+        UserIdentity::Person(_) if is_first_release(&cluster.host(node.host)?.capacity) => {
+            return None;
+        }
         identity => return Some(identity.clone()),
     };
     let found = account(&cluster.pool(node.pool)?.spec.others, name);
@@ -32,9 +39,12 @@ pub(super) fn runs_people(cluster: &Cluster, node: NodeKey) -> bool {
 /// Looks up `name` in the pool's `userAccounts`.
 fn account(pool: &Others, name: &str) -> Option<UserAccount> {
     let accounts: Vec<Value> = pool.get("userAccounts")?;
-    let account =
-        accounts.iter().find(|account| account.get("name").and_then(Value::as_str) == Some(name))?;
-    let id = |member: &str| u32::try_from(account.get("linuxUserConfiguration")?.get(member)?.as_u64()?).ok();
+    let account = accounts
+        .iter()
+        .find(|account| account.get("name").and_then(Value::as_str) == Some(name))?;
+    let id = |member: &str| {
+        u32::try_from(account.get("linuxUserConfiguration")?.get(member)?.as_u64()?).ok()
+    };
     let elevation = match account.get("elevationLevel").and_then(Value::as_str) {
         Some(level) if level.eq_ignore_ascii_case("admin") => ElevationLevel::Admin,
         _ => ElevationLevel::NonAdmin,
@@ -50,7 +60,8 @@ mod tests {
     fn accounts_are_found_by_name() {
         let pool = r#"{"userAccounts": [{"name": "a"}, {"name": "b", "elevationLevel": "admin",
             "linuxUserConfiguration": {"uid": 2001, "gid": 2002}}], "displayName": "x"}"#;
-        let found = |name: &str| account(&pool.into(), name).map(|found| (found.elevation, found.ids));
+        let found =
+            |name: &str| account(&pool.into(), name).map(|found| (found.elevation, found.ids));
         assert_eq!(found("a"), Some((ElevationLevel::NonAdmin, None)));
         assert_eq!(found("b"), Some((ElevationLevel::Admin, Some((2001, 2002)))));
         assert_eq!(found("c"), None);

@@ -1,9 +1,12 @@
-//! Sends and receives session messages in the format that the host supports: the current format or that of older releases.
+//! Sends and receives session messages in the format that the host supports: the current format or
+//! that of older releases.
 
 use super::host_session::Error;
 use lote_shared::model::HostCapacity;
 use lote_shared::network::{ReceiveHalf, SendHalf, StreamError};
-use lote_shared::protocol::host::{Answer, Frame, HostMessage, LeaderMessage, PROTOCOL_LABEL, Welcome};
+use lote_shared::protocol::host::{
+    Answer, Frame, HostMessage, LeaderMessage, PROTOCOL_LABEL, Welcome,
+};
 use lote_shared::protocol::session::Outbox;
 use lote_shared::versions::host as released;
 use serde::Serialize;
@@ -11,7 +14,8 @@ use serde::Serialize;
 #[derive(Debug)]
 pub(super) enum Wire {
     Current,
-    /// The host runs an older release and uses the older message format. The `HostCapacity` holds the host's labels.
+    /// The host runs an older release and uses the older message format. The `HostCapacity` holds
+    /// the host's labels.
     Released(HostCapacity),
 }
 
@@ -27,7 +31,8 @@ impl Wire {
         }
     }
 
-    /// At the start of a session, asks a host of an older release to report attempt details. Sends nothing to other hosts.
+    /// At the start of a session, asks a host of an older release to report attempt details. Sends
+    /// nothing to other hosts.
     pub async fn begin(&self, send: &mut SendHalf, outbox: &mut Outbox<()>) -> Result<(), Error> {
         let Wire::Released(host) = self else { return Ok(()) };
         for message in released::LeaderMessage::requests_for_facts(host) {
@@ -36,7 +41,8 @@ impl Wire {
         Ok(())
     }
 
-    /// Sends a message in the host's format. Drops the message if the host is too old to understand it.
+    /// Sends a message in the host's format. Drops the message if the host is too old to understand
+    /// it.
     pub async fn send(
         &self,
         send: &mut SendHalf,
@@ -58,8 +64,8 @@ impl Wire {
     }
 }
 
-/// Numbers and sends a message. The outbox only counts messages, and none is resent: the next session compares the host's nodes and
-/// attempts with the cluster state instead.
+/// Numbers and sends a message. The outbox only counts messages, and none is resent: the next
+/// session compares the host's nodes and attempts with the cluster state instead.
 async fn send_numbered<M: Serialize + Sync>(
     send: &mut SendHalf,
     outbox: &mut Outbox<()>,

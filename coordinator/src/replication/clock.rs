@@ -7,25 +7,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-/// When cluster time catches up with the wall clock, each timestamp may gain at most this much beyond the elapsed time.
+/// When cluster time catches up with the wall clock, each timestamp may gain at most this much
+/// beyond the elapsed time.
 const JUMP_MAX_US: u64 = 1_000_000;
 
 /// A reading of both clocks of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
     pub wall: Timestamp,
-    /// Monotonic time in microseconds since an arbitrary moment. It is valid only within this process.
+    /// Monotonic time in microseconds since an arbitrary moment. It is valid only within this
+    /// process.
     pub monotonic_us: u64,
 }
 
-/// Turns clock readings into timestamps that never run backwards and never jump: a timestamp is at most the previous timestamp plus the
-/// elapsed monotonic time plus one second. While the wall clock is behind, time advances at half speed, so that timers still expire.
+/// Turns clock readings into timestamps that never run backwards and never jump: a timestamp is at
+/// most the previous timestamp plus the elapsed monotonic time plus one second. While the wall
+/// clock is behind, time advances at half speed, so that timers still expire.
 ///
-/// A process takes its first timestamp from the wall clock, but never moves backwards. It cannot measure the time since the previous
-/// timestamp, which may be days old.
+/// A process takes its first timestamp from the wall clock, but never moves backwards. It cannot
+/// measure the time since the previous timestamp, which may be days old.
 #[derive(Debug, Clone)]
 pub struct ClockCore {
-    /// The last timestamp. It is in microseconds, so that advancing at half speed does not round to zero.
+    /// The last timestamp. It is in microseconds, so that advancing at half speed does not round to
+    /// zero.
     last_us: u64,
     last_monotonic_us: Option<u64>,
 }
@@ -36,8 +40,8 @@ impl ClockCore {
         ClockCore { last_us: last.0.saturating_mul(1_000), last_monotonic_us: None }
     }
 
-    /// Records the timestamp of another member's entry. If this member leads next, it continues from that timestamp, with the usual limit
-    /// on jumps.
+    /// Records the timestamp of another member's entry. If this member leads next, it continues
+    /// from that timestamp, with the usual limit on jumps.
     pub fn observe(&mut self, stamp: Timestamp, now: Reading) {
         let stamp_us = stamp.0.saturating_mul(1_000);
         if stamp_us > self.last_us {
@@ -88,8 +92,8 @@ impl Time for SystemTime {
     }
 }
 
-/// A time source that adds an offset to the wall clock. Log timestamps run ahead by this offset after an operator has set the cluster's
-/// time back.
+/// A time source that adds an offset to the wall clock. Log timestamps run ahead by this offset
+/// after an operator has set the cluster's time back.
 pub struct OffsetTime {
     pub time: Arc<dyn Time>,
     pub offset_ms: Arc<AtomicI64>,
@@ -98,7 +102,8 @@ pub struct OffsetTime {
 impl Time for OffsetTime {
     fn read(&self) -> Reading {
         let reading = self.time.read();
-        let wall = Timestamp(reading.wall.0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)));
+        let wall =
+            Timestamp(reading.wall.0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)));
         Reading { wall, ..reading }
     }
 }
@@ -107,7 +112,8 @@ impl Time for OffsetTime {
 mod tests {
     use super::*;
 
-    /// Returns the timestamps for these (wall, monotonic) readings in milliseconds, continuing from `last`.
+    /// Returns the timestamps for these (wall, monotonic) readings in milliseconds, continuing from
+    /// `last`.
     fn stamps(last: u64, readings: &[(u64, u64)]) -> Vec<u64> {
         let mut clock = ClockCore::new(Timestamp(last));
         readings

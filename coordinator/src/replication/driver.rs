@@ -1,24 +1,28 @@
-//! The driver: takes requests from the engine's queue, gets their commands into the log (directly or through the leader), and answers the
-//! callers.
+//! The driver: takes requests from the engine's queue, gets their commands into the log (directly
+//! or through the leader), and answers the callers.
 //!
-//! **Group commit.** One batch is in flight at a time. Requests that arrive in that time accumulate and form the next batch, up to
-//! [`COMMANDS_MAX`] commands or [`COMMAND_BYTES_MAX`] bytes. Beyond that, the engine's bounded queue fills up and callers must retry. So
-//! the number of disk syncs does not depend on the number of callers. Commands are proposed in submission order, except that bulk commands
-//! may be deferred to a later batch.
+//! **Group commit.** One batch is in flight at a time. Requests that arrive in that time accumulate
+//! and form the next batch, up to [`COMMANDS_MAX`] commands or [`COMMAND_BYTES_MAX`] bytes. Beyond
+//! that, the engine's bounded queue fills up and callers must retry. So the number of disk syncs
+//! does not depend on the number of callers. Commands are proposed in submission order, except that
+//! bulk commands may be deferred to a later batch.
 //!
-//! **Routing.** The leader writes each batch as one log entry. Any other member forwards its batch to the leader in one request, and the
-//! leader batches it with its own commands. Either way, a caller gets its answer once *this* member has applied the entry.
+//! **Routing.** The leader writes each batch as one log entry. Any other member forwards its batch
+//! to the leader in one request, and the leader batches it with its own commands. Either way, a
+//! caller gets its answer once *this* member has applied the entry.
 //!
-//! **When the leader is lost**, the batch in flight may or may not be applied. It returns to the front of the queue and is sent to the next
-//! leader with the same idempotency keys, until it is answered or [`Parts::give_up_after`] has passed. Requests forwarded by other members
-//! are rejected; those members retry them in the same way.
+//! **When the leader is lost**, the batch in flight may or may not be applied. It returns to the
+//! front of the queue and is sent to the next leader with the same idempotency keys, until it is
+//! answered or [`Parts::give_up_after`] has passed. Requests forwarded by other members are
+//! rejected; those members retry them in the same way.
 //!
-//! **Reads** are batched too: one read-index request (is the leader still leading, and at which index?) serves all reads that arrived
-//! before it.
+//! **Reads** are batched too: one read-index request (is the leader still leading, and at which
+//! index?) serves all reads that arrived before it.
 //!
-//! **Taking over as leader** starts when an entry of this member's own term is applied, and with it all earlier entries. Cluster time then
-//! continues from the greatest timestamp so far. The driver writes an entry that carries the time, and announces the leadership only when
-//! that entry is applied.
+//! **Taking over as leader** starts when an entry of this member's own term is applied, and with it
+//! all earlier entries. Cluster time then continues from the greatest timestamp so far. The driver
+//! writes an entry that carries the time, and announces the leadership only when that entry is
+//! applied.
 //!
 //! [`COMMANDS_MAX`]: super::types::COMMANDS_MAX
 //! [`COMMAND_BYTES_MAX`]: super::types::COMMAND_BYTES_MAX
@@ -59,7 +63,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Interval between deadline checks.
 const TICK: Duration = Duration::from_millis(50);
 
-/// Maximum number of batches that the leader has answered but this member has not applied yet. At this limit, no new batch is sent.
+/// Maximum number of batches that the leader has answered but this member has not applied yet. At
+/// this limit, no new batch is sent.
 const DUE_MAX: usize = 64;
 
 type Metrics = RaftServerMetrics<MemberId, Member>;
@@ -75,7 +80,8 @@ pub struct Parts<C: Types> {
     pub time: Arc<dyn Time>,
     /// This member's applied position.
     pub position: watch::Receiver<Position>,
-    /// Entries up to this index were in the log at startup, so their timestamps do not indicate the current time.
+    /// Entries up to this index were in the log at startup, so their timestamps do not indicate the
+    /// current time.
     pub replayed: u64,
     /// Connections to the other members; `None` without a network.
     pub links: Option<Arc<Links>>,
@@ -134,8 +140,13 @@ impl<C: Types> Driver<C> {
         self
     }
 
-    /// Serves the queue until it is closed, `stop` turns true, or Raft fails. Requests still pending then fail.
-    pub async fn run(mut self, mut queue: mpsc::Receiver<Request>, mut stop: watch::Receiver<bool>) {
+    /// Serves the queue until it is closed, `stop` turns true, or Raft fails. Requests still
+    /// pending then fail.
+    pub async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Request>,
+        mut stop: watch::Receiver<bool>,
+    ) {
         let mut server = self.parts.raft.server_metrics();
         let mut position = self.parts.position.clone();
         let mut tick = tokio::time::interval(TICK);
@@ -169,8 +180,9 @@ impl<C: Types> Driver<C> {
                 Some(index) = OptionFuture::from(self.question.as_mut().map(|asked| &mut asked.answer)) => {
                     self.on_index(index);
                 }
-                // A non-leader rejects forwarded requests at once. They cannot starve this member's own callers, because each other member
-                // has at most one request of each kind in flight.
+                // A non-leader rejects forwarded requests at once. They cannot starve this member's
+                // own callers, because each other member has at most one request of each kind in
+                // flight.
                 question = self.parts.forwarded.recv(), if is_forwarding && (has_room || !leads) => {
                     match question {
                         Some(question) => self.take_in_forwarded(question),
@@ -212,9 +224,13 @@ impl<C: Types> Driver<C> {
             }
             Request::Propose(proposal) if proposal.bytes.len() as u64 > command::SIZE_MAX => {
                 let size = proposal.bytes.len() as u64;
-                let _ = proposal.answer.send(Err(Unavailable::TooLarge { size, limit: command::SIZE_MAX }));
+                let _ = proposal
+                    .answer
+                    .send(Err(Unavailable::TooLarge { size, limit: command::SIZE_MAX }));
             }
-            Request::Propose(proposal) => self.waiting.push(QueuedProposal::own(proposal, deadline)),
+            Request::Propose(proposal) => {
+                self.waiting.push(QueuedProposal::own(proposal, deadline))
+            }
         }
     }
 
@@ -229,7 +245,8 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Makes all progress that is possible with Raft's current `metrics` and the applied position `reached`.
+    /// Makes all progress that is possible with Raft's current `metrics` and the applied position
+    /// `reached`.
     fn advance(&mut self, metrics: &Metrics, reached: Position) {
         if reached.id.is_some_and(|id| id.index > self.parts.replayed) {
             self.parts.clock.observe(reached.now, self.parts.time.read());
@@ -273,8 +290,9 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Abandons requests in flight to a former leader. openraft may never answer a proposal made before leadership was lost, and a replaced
-    /// leader may hang. While no leader is known, a remote request is kept, because its target may still answer.
+    /// Abandons requests in flight to a former leader. openraft may never answer a proposal made
+    /// before leadership was lost, and a replaced leader may hang. While no leader is known, a
+    /// remote request is kept, because its target may still answer.
     fn give_up_on_other_places(&mut self, place: Destination) {
         let is_gone = |other: Destination| match other {
             Destination::Here(_) => other != place,
@@ -290,8 +308,9 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Refuses proposals and reads bound to a term in which this member does not lead now ([`Engine::in_term`]), so they are never
-    /// forwarded. For proposals this is only an early check; the decisive check uses the entry's term when the entry is applied.
+    /// Refuses proposals and reads bound to a term in which this member does not lead now
+    /// ([`Engine::in_term`]), so they are never forwarded. For proposals this is only an early
+    /// check; the decisive check uses the entry's term when the entry is applied.
     ///
     /// [`Engine::in_term`]: crate::engine::Engine::in_term
     fn fence(&mut self) {
@@ -305,7 +324,8 @@ impl<C: Types> Driver<C> {
         self.parts.clock.stamp(self.parts.time.read())
     }
 
-    /// Sends a request to the leader. Yields `None` if there is no link to the leader or the request fails.
+    /// Sends a request to the leader. Yields `None` if there is no link to the leader or the
+    /// request fails.
     fn ask_leader(
         &self,
         metrics: &Metrics,
@@ -314,8 +334,12 @@ impl<C: Types> Driver<C> {
         let member = metrics
             .current_leader
             .and_then(|leader| metrics.membership_config.membership().get_node(&leader));
-        let link =
-            self.parts.links.as_ref().zip(member.and_then(peer_of)).map(|(links, peer)| links.engine(peer));
+        let link = self
+            .parts
+            .links
+            .as_ref()
+            .zip(member.and_then(peer_of))
+            .map(|(links, peer)| links.engine(peer));
         async move {
             let answer = link?.ask(question).await;
             if let Ok(EngineAnswer::Refused(why)) = &answer {
@@ -341,7 +365,8 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// Fails the requests whose deadline has passed. Abandons the batch in flight if no caller waits for it any more.
+    /// Fails the requests whose deadline has passed. Abandons the batch in flight if no caller
+    /// waits for it any more.
     fn expire(&mut self) {
         let now = Instant::now();
         self.waiting.expire(now);
@@ -358,7 +383,8 @@ impl<C: Types> Driver<C> {
         }
     }
 
-    /// On shutdown, waits a limited time for the batch in flight, so that its callers get their answers.
+    /// On shutdown, waits a limited time for the batch in flight, so that its callers get their
+    /// answers.
     async fn finish(&mut self) {
         let Some(flight) = &mut self.flight else { return };
         if let Ok(landed) = tokio::time::timeout(FINISH_WITHIN, &mut flight.landing).await
@@ -369,7 +395,10 @@ impl<C: Types> Driver<C> {
             let index = indexes.max().unwrap_or(0);
             let mut position = self.parts.position.clone();
             let applied = position.wait_for(|position| position.has_reached(index));
-            if tokio::time::timeout(FINISH_WITHIN, applied).await.is_ok_and(|applied| applied.is_ok()) {
+            if tokio::time::timeout(FINISH_WITHIN, applied)
+                .await
+                .is_ok_and(|applied| applied.is_ok())
+            {
                 self.due.drain(..).for_each(Due::answer);
             }
         }

@@ -1,4 +1,5 @@
-//! Holds answers back until this member has applied their entry, so that callers can read their own writes.
+//! Holds answers back until this member has applied their entry, so that callers can read their own
+//! writes.
 
 use super::waiting::Answer;
 use crate::engine::Unavailable;
@@ -30,7 +31,8 @@ pub struct Due {
 impl Due {
     pub fn answer(self) {
         for (answer, reply) in self.replies {
-            let is_fenced = matches!(&reply, Err(refusal) if refusal.code == RefusalCode::OtherTerm);
+            let is_fenced =
+                matches!(&reply, Err(refusal) if refusal.code == RefusalCode::OtherTerm);
             let _ = answer.send(if is_fenced { Err(Unavailable::NoQuorum) } else { Ok(reply) });
         }
         for read in self.reads {

@@ -1,14 +1,16 @@
 //! Fast failover: replaces a killed leader without waiting for the election timeout.
 //!
-//! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks the other voters whether they lost the
-//! leader too. If a majority did, the voter stands for election after a small random delay. Only becoming a candidate frees the voter from
-//! openraft's lease for the old leader, so that it may vote for another candidate. The voter with the longest log soon stands again and
-//! wins. The others stand again only if that fails, with growing delays.
+//! Connections of a killed process break at once. A voter that cannot reconnect to the leader asks
+//! the other voters whether they lost the leader too. If a majority did, the voter stands for
+//! election after a small random delay. Only becoming a candidate frees the voter from openraft's
+//! lease for the old leader, so that it may vote for another candidate. The voter with the longest
+//! log soon stands again and wins. The others stand again only if that fails, with growing delays.
 //!
-//! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to wait for a timeout.
+//! The same applies to a leader that has removed its own vote: it steps down, so no voter needs to
+//! wait for a timeout.
 //!
-//! [`Suspicion`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent is left to openraft's timeouts. A
-//! needless election costs a change of leaders, never a write.
+//! [`Suspicion`] decides and is pure; [`watch`] asks and acts. A leader that is merely silent is
+//! left to openraft's timeouts. A needless election costs a change of leaders, never a write.
 
 use super::peers::forward::{EngineAnswer, EngineQuestion};
 use super::peers::transport::{Links, peer_of};
@@ -29,7 +31,8 @@ use tokio::sync::watch::Receiver;
 const REDIAL_WITHIN: Duration = Duration::from_millis(500);
 const LEAVE_WITHIN: Duration = Duration::from_millis(100);
 const ASK_WITHIN: Duration = Duration::from_millis(200);
-/// Maximum number of rounds of polling the other voters. After that, failover is left to openraft's timeouts.
+/// Maximum number of rounds of polling the other voters. After that, failover is left to openraft's
+/// timeouts.
 const ASK_ROUNDS_MAX: u32 = 10;
 /// Maximum number of election rounds. After that, failover is left to openraft's timeouts.
 const ELECT_ROUNDS_MAX: u32 = 8;
@@ -38,7 +41,8 @@ const ASK_AGAIN_AFTER_MS: u64 = 40;
 const SPREAD_MS: u64 = 30;
 /// The wait for answers after the first election. It grows with each round.
 const PAUSE_MS: u64 = 50;
-/// Extra delay before a voter repeats an election, unless it has the longest log. So the voter with the longest log goes first.
+/// Extra delay before a voter repeats an election, unless it has the longest log. So the voter with
+/// the longest log goes first.
 const DEFER_MS: u64 = 200;
 
 /// The next step when the leader seems to be gone.
@@ -46,7 +50,8 @@ const DEFER_MS: u64 = 200;
 pub enum Next {
     /// Ask the others again after this many milliseconds.
     Ask(u64),
-    /// Stand for election after `after_ms`, give the other voters `pause_ms` to do the same, then ask again.
+    /// Stand for election after `after_ms`, give the other voters `pause_ms` to do the same, then
+    /// ask again.
     Elect { after_ms: u64, pause_ms: u64 },
     /// The other voters still reach the leader, or all rounds have failed.
     GiveUp,
@@ -64,14 +69,15 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// Starts tracking a failover. `stands` is false if this member should not lead. Such a member still starts an election, because only
-    /// then may it vote for a new leader, but it lets the others go first.
+    /// Starts tracking a failover. `stands` is false if this member should not lead. Such a member
+    /// still starts an election, because only then may it vote for a new leader, but it lets the
+    /// others go first.
     pub fn new(me: MemberId, voters: BTreeSet<MemberId>, stands: bool) -> Suspicion {
         Suspicion { me, voters, stands, asked: 0, elected: 0 }
     }
 
-    /// Chooses the next step. `lost` has the voters that also lost the leader, each with its last log entry. `last` is this member's last
-    /// entry, and `draw` is a random number.
+    /// Chooses the next step. `lost` has the voters that also lost the leader, each with its last
+    /// log entry. `last` is this member's last entry, and `draw` is a random number.
     pub fn on_answers(
         &mut self,
         lost: &BTreeMap<MemberId, Option<WireId>>,
@@ -81,14 +87,18 @@ impl Suspicion {
         if !self.voters.contains(&self.me) {
             return Next::GiveUp;
         }
-        let count = self.voters.iter().filter(|voter| **voter == self.me || lost.contains_key(voter)).count();
+        let count = self
+            .voters
+            .iter()
+            .filter(|voter| **voter == self.me || lost.contains_key(voter))
+            .count();
         if 2 * count > self.voters.len() {
             if self.elected == ELECT_ROUNDS_MAX {
                 return Next::GiveUp;
             }
             self.elected += 1;
-            let has_most =
-                self.stands && lost.iter().all(|(other, theirs)| (*theirs, *other) < (last, self.me));
+            let has_most = self.stands
+                && lost.iter().all(|(other, theirs)| (*theirs, *other) < (last, self.me));
             let defer_ms = if self.elected == 1 || has_most { 0 } else { DEFER_MS };
             let after_ms = defer_ms + draw % SPREAD_MS;
             return Next::Elect { after_ms, pause_ms: PAUSE_MS * u64::from(self.elected) };
@@ -120,11 +130,14 @@ pub async fn watch<C: Types>(raft: Raft<C>, links: Arc<Links>, clocks: Receiver<
             },
         };
         let metrics = server.borrow_and_update().clone();
-        let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else { continue };
+        let Some(leader) = metrics.current_leader.filter(|leader| *leader != metrics.id) else {
+            continue;
+        };
         let Some(peer) = member(&metrics, leader).and_then(peer_of) else { continue };
         let is_leaving = has_no_vote(&metrics, leader);
         if is_leaving {
-            // Wait briefly: the old leader keeps leading until the entry that removes its vote is committed.
+            // Wait briefly: the old leader keeps leading until the entry that removes its vote is
+            // committed.
             tokio::time::sleep(LEAVE_WITHIN).await;
         } else if disconnected != Some(peer) || can_be_reached(&links, peer).await {
             continue;
@@ -173,7 +186,8 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
         .collect();
     // The failover ends once there is a new leader.
     let is_over = |now: &Metrics| {
-        now.current_leader.is_some_and(|current| current != leader || now.vote.leader_id.term > term)
+        now.current_leader
+            .is_some_and(|current| current != leader || now.vote.leader_id.term > term)
     };
     if is_over(&metrics) {
         return;
@@ -203,7 +217,10 @@ async fn suspect<C: Types>(raft: &Raft<C>, links: &Links, leader: MemberId, stan
                 pause_ms
             }
         };
-        if tokio::time::timeout(Duration::from_millis(pause_ms), server.wait_for(is_over)).await.is_ok() {
+        if tokio::time::timeout(Duration::from_millis(pause_ms), server.wait_for(is_over))
+            .await
+            .is_ok()
+        {
             return;
         }
     }
@@ -271,7 +288,8 @@ mod tests {
         let asks = |_: &i32| suspicion.on_answers(&BTreeMap::new(), None, 0) != Next::GiveUp;
         assert_eq!((0..100).take_while(asks).count(), ASK_ROUNDS_MAX as usize - 1);
         let mut suspicion = Suspicion::new(1, voters, true);
-        let elects = |_: &i32| suspicion.on_answers(&answers(&[(2, 9)]), entry(1), 0) != Next::GiveUp;
+        let elects =
+            |_: &i32| suspicion.on_answers(&answers(&[(2, 9)]), entry(1), 0) != Next::GiveUp;
         assert_eq!((0..100).take_while(elects).count(), ELECT_ROUNDS_MAX as usize);
     }
 }

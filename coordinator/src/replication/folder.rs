@@ -7,8 +7,8 @@
 //! raft/log/        segments            raft/snapshots/   the newest snapshot
 //! state/current    name of the folder that holds the state: state/0000000000000001/ …
 //! ```
-//! The log and the vote are the source of truth. A state folder that cannot be trusted, or ends before the log's first entry, is moved
-//! aside and rebuilt from snapshot and log.
+//! The log and the vote are the source of truth. A state folder that cannot be trusted, or ends
+//! before the log's first entry, is moved aside and rebuilt from snapshot and log.
 
 pub(super) mod blocking;
 pub(super) mod disks;
@@ -64,8 +64,8 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Like [`Folder::open`], for a folder that may be damaged. An unreadable version counts as the current one. Also returns the
-    /// flaws found.
+    /// Like [`Folder::open`], for a folder that may be damaged. An unreadable version counts as the
+    /// current one. Also returns the flaws found.
     pub(super) fn open_damaged(root: &Path) -> Result<(Folder, Vec<String>), Error> {
         let folder = Folder::lock(root)?;
         match folder.check_version() {
@@ -77,7 +77,10 @@ impl Folder {
 
     /// Opens a folder that holds no coordinator's data yet.
     pub(super) fn open_new(root: &Path) -> Result<Folder, Error> {
-        if root.join("raft").exists() || root.join("state").exists() || root.join("format-version").exists() {
+        if root.join("raft").exists()
+            || root.join("state").exists()
+            || root.join("format-version").exists()
+        {
             return Err(Error::Exists { path: root.to_owned() });
         }
         Folder::open(root)
@@ -103,21 +106,24 @@ impl Folder {
         };
         match text.trim().parse::<u32>() {
             Ok(0) | Err(_) => Err(Error::Unversioned { path: self.root.clone() }),
-            // The file may lag behind the state's version, so only a number that is too new is an error.
+            // The file may lag behind the state's version, so only a number that is too new is an
+            // error.
             Ok(found) if found <= version::supported().newest.0 => Ok(()),
             Ok(found) => {
-                let refused = version::supported().check(version::software(), ClusterVersion(found));
+                let refused =
+                    version::supported().check(version::software(), ClusterVersion(found));
                 refused.map_err(|why| Error::NewerFormat { path: self.root.clone(), why })
             }
         }
     }
 
-    /// This member's number, if the member has run before. A corrupt number is an error, because under a wrong number the member could vote
-    /// twice.
+    /// This member's number, if the member has run before. A corrupt number is an error, because
+    /// under a wrong number the member could vote twice.
     pub fn member(&self) -> Result<Option<MemberId>, Error> {
         let path = self.root.join("raft/member");
         let Some(text) = read_small(&path)? else {
-            // A state without a member number means that the number's file was lost, because that file is written first.
+            // A state without a member number means that the number's file was lost, because that
+            // file is written first.
             if self.root.join("state").join(POINTER).exists() {
                 return Err(Error::MemberUnknown { path });
             }
@@ -175,9 +181,11 @@ impl StateFolders {
     /// Finds the current state folder and removes leftovers. Damaged folders stay for inspection.
     fn open(folder: &Path, disks: Arc<dyn Disks>) -> Result<StateFolders, Error> {
         create_folder(folder).map_err(io_error(folder))?;
-        // Accept only names of 16 hex digits, to prevent path traversal. Without a valid name, the state is rebuilt.
+        // Accept only names of 16 hex digits, to prevent path traversal. Without a valid name, the
+        // state is rebuilt.
         let is_ours = |name: &String| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
-        let current = read_small(&folder.join(POINTER))?.map(|text| text.trim().to_owned()).filter(is_ours);
+        let current =
+            read_small(&folder.join(POINTER))?.map(|text| text.trim().to_owned()).filter(is_ours);
         let mut next = 1;
         for entry in fs::read_dir(folder).map_err(io_error(folder))? {
             let path = entry.map_err(io_error(folder))?.path();
@@ -189,11 +197,18 @@ impl StateFolders {
                 }
             }
         }
-        Ok(StateFolders { folder: folder.to_owned(), disks, current, fresh: None, replaced: None, next })
+        Ok(StateFolders {
+            folder: folder.to_owned(),
+            disks,
+            current,
+            fresh: None,
+            replaced: None,
+            next,
+        })
     }
 
-    /// Opens the store that holds the current state, and validates it with `usable`. The store is rebuilt from the snapshot if it is
-    /// damaged, or ends before `purged`, where the log begins.
+    /// Opens the store that holds the current state, and validates it with `usable`. The store is
+    /// rebuilt from the snapshot if it is damaged, or ends before `purged`, where the log begins.
     pub fn open_state(
         &mut self,
         purged: Option<EntryId>,
@@ -235,7 +250,8 @@ impl StateFolders {
         Ok(())
     }
 
-    /// Fails if `error` means that the state needs another build, so that the state is not treated as damaged.
+    /// Fails if `error` means that the state needs another build, so that the state is not treated
+    /// as damaged.
     fn refuse_unsupported(&self, error: &Error) -> Result<(), Error> {
         match error.unsupported() {
             Some(why) => Err(Error::NewerFormat { path: self.folder.clone(), why: why.clone() }),
@@ -244,7 +260,8 @@ impl StateFolders {
     }
 
     fn try_current(&self, name: &str, purged: Option<EntryId>) -> Result<Arc<dyn Store>, String> {
-        let store = self.disks.open_store(&self.folder.join(name)).map_err(|error| error.to_string())?;
+        let store =
+            self.disks.open_store(&self.folder.join(name)).map_err(|error| error.to_string())?;
         let applied = applier::read_applied(&*store).map_err(|error| error.to_string())?;
         if applied.index() < purged.map(|id| id.index) {
             return Err(format!("it ends at {:?}, the log begins after {purged:?}", applied.id));
@@ -285,7 +302,8 @@ impl Home for StateFolders {
         };
         write_small(&self.folder.join(POINTER), &format!("{name}\n"))
             .map_err(|error| applier::Error::Home(error.to_string()))?;
-        // The old folder may still be open, so it is deleted at the next replacement or the next start.
+        // The old folder may still be open, so it is deleted at the next replacement or the next
+        // start.
         if let Some(older) = std::mem::replace(&mut self.replaced, self.current.replace(name)) {
             let _ = fs::remove_dir_all(self.folder.join(older));
         }
@@ -294,14 +312,15 @@ impl Home for StateFolders {
 
     fn discard(&mut self) {
         if let Some(name) = self.fresh.take() {
-            // Ignore a failure: sled's threads may still be writing there, and the next start removes the leftovers.
+            // Ignore a failure: sled's threads may still be writing there, and the next start
+            // removes the leftovers.
             let _ = fs::remove_dir_all(self.folder.join(name));
         }
     }
 }
 
-/// Records the folder's cluster version, so that an older build refuses the folder before reading it. Builds from before cluster
-/// versions read the number as the folder's format, and refuse too.
+/// Records the folder's cluster version, so that an older build refuses the folder before reading
+/// it. Builds from before cluster versions read the number as the folder's format, and refuse too.
 pub fn note_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
     let path = root.join("format-version");
     let noted = read_small(&path)?.and_then(|text| text.trim().parse::<u32>().ok());
@@ -311,7 +330,8 @@ pub fn note_version(root: &Path, version: ClusterVersion) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes `number checksum`. The checksum keeps a flipped bit from producing another member's number.
+/// Writes `number checksum`. The checksum keeps a flipped bit from producing another member's
+/// number.
 pub(super) fn write_member(path: &Path, member: MemberId) -> Result<(), Error> {
     let number = member.to_string();
     write_small(path, &format!("{number} {}\n", crc_of(&number)))
@@ -364,8 +384,9 @@ mod tests {
             drop(states.fresh().unwrap());
             states.adopt().unwrap();
         }
-        let left =
-            fs::read_dir(folder.path()).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
+        let left = fs::read_dir(folder.path())
+            .unwrap()
+            .filter(|entry| entry.as_ref().unwrap().path().is_dir());
         assert_eq!(left.count(), 2);
     }
 }

@@ -42,10 +42,13 @@ fn raft_config(config: &Config) -> Result<openraft::Config, Error> {
         install_snapshot_timeout: 60_000,
         max_payload_entries: 64,
         replication_lag_threshold: 10 * config.keep_entries,
-        snapshot_policy: config.snapshot_entries.map_or(SnapshotPolicy::Never, SnapshotPolicy::LogsSinceLast),
+        snapshot_policy: config
+            .snapshot_entries
+            .map_or(SnapshotPolicy::Never, SnapshotPolicy::LogsSinceLast),
         max_in_snapshot_log_to_keep: config.keep_entries,
         purge_batch_size: config.keep_entries.clamp(1, 1_000),
-        // Disable elections until the other members have confirmed that this disk is not an outdated copy.
+        // Disable elections until the other members have confirmed that this disk is not an
+        // outdated copy.
         enable_elect: false,
         ..openraft::Config::default()
     };
@@ -67,14 +70,17 @@ pub type Started<C = TypeConfig> = Result<(Replica<C>, bool), Error>;
 
 /// The main function of the `lote-raft` thread.
 pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Started>) {
-    let opened =
-        open(&life.config, &life.start, &life.disks, machine.clone()).and_then(|(opened, applier)| {
+    let opened = open(&life.config, &life.start, &life.disks, machine.clone()).and_then(
+        |(opened, applier)| {
             let failed = |source| Error::Io { path: life.config.folder.clone(), source };
             let (state_machine, applying) = StateMachine::on_thread(applier).map_err(failed)?;
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .map_err(failed)?;
             Ok((opened, state_machine, applying, runtime))
-        });
+        },
+    );
     let (Opened { member, log, clock, folder }, state_machine, applying, runtime) = match opened {
         Ok(opened) => opened,
         Err(error) => {
@@ -98,7 +104,8 @@ pub fn run<M: Machine>(life: Life, machine: Arc<M>, started: oneshot::Sender<Sta
         Parts { member, log: log.clone(), log_store, state_machine, clock, ended },
         started,
     ));
-    // Dropping the runtime drops the last handles of the state machine, which ends the applying thread.
+    // Dropping the runtime drops the last handles of the state machine, which ends the applying
+    // thread.
     drop(runtime);
     let _ = applying.join();
     drop(flush_end);
@@ -129,7 +136,8 @@ pub struct Parts<M, L> {
     pub ended: watch::Receiver<bool>,
 }
 
-/// Runs a member on the current runtime until it is stopped or fails. Notifies `started` once it runs.
+/// Runs a member on the current runtime until it is stopped or fails. Notifies `started` once it
+/// runs.
 pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
     life: Life,
     parts: Parts<M, L>,
@@ -138,8 +146,9 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
     let Life { config, start, network, queue, time, disks } = life;
     let Parts { member, log, log_store, state_machine, clock, ended } = parts;
     let view = state_machine.view();
-    let links =
-        network.map(|network| Arc::new(Links::new(network, state_machine.place(), config.elsewhere.clone())));
+    let links = network.map(|network| {
+        Arc::new(Links::new(network, state_machine.place(), config.elsewhere.clone()))
+    });
     let machine = state_machine.clone();
     let (raft, is_only_voter) =
         match join(&config, &start, member, links.clone(), log_store, state_machine).await {
@@ -170,10 +179,20 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
     tokio::spawn(gate.clone().watch_largest());
     let (take_part, takes_part) = watch::channel(false);
     let (tell, told) = mpsc::channel(1);
-    tokio::spawn(keep_log_short(raft.clone(), log.clone(), machine.clone(), config.log_bytes.clone()));
+    tokio::spawn(keep_log_short(
+        raft.clone(),
+        log.clone(),
+        machine.clone(),
+        config.log_bytes.clone(),
+    ));
     let meeting = links.clone().map_or(Ok(()), |links| {
         let gate = gate.clone();
-        meet_others(&raft, machine, forward, serve::Guard { gate, links, takes_part, told: tell, time })
+        meet_others(
+            &raft,
+            machine,
+            forward,
+            serve::Guard { gate, links, takes_part, told: tell, time },
+        )
     });
     let begin = {
         let raft = raft.clone();
@@ -199,7 +218,8 @@ pub async fn live<C: Types, M: Machine, L: RaftLogStorage<C>>(
         }
     });
     let runtime = tokio::runtime::Handle::current();
-    let replica = Replica { raft: raft.clone(), view, log, leadership, clocks, gate, runtime, stop, ended };
+    let replica =
+        Replica { raft: raft.clone(), view, log, leadership, clocks, gate, runtime, stop, ended };
     if started.send(meeting.map(|()| (replica, is_only_voter))).is_ok() {
         driver.run(queue, stopping).await;
     }
@@ -237,8 +257,8 @@ fn meet_others<C: Types, M: Machine>(
     Ok(())
 }
 
-/// Starts Raft, and initialises the cluster if it is new. Only a sole voter stands for election at once. Returns whether this member is the
-/// sole voter.
+/// Starts Raft, and initialises the cluster if it is new. Only a sole voter stands for election at
+/// once. Returns whether this member is the sole voter.
 async fn join<C: Types, M: Machine>(
     config: &Config,
     start: &Start,
@@ -255,7 +275,8 @@ async fn join<C: Types, M: Machine>(
         .map_err(|error| failed(&error))?;
     let is_initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
     match start {
-        // Only the first member initialises a cluster. A member with another number waits to be added.
+        // Only the first member initialises a cluster. A member with another number waits to be
+        // added.
         Start::Found { me } if !is_initialized && member == FIRST_MEMBER => {
             let members = BTreeMap::from([(member, me.clone())]);
             raft.initialize(members).await.map_err(|error| failed(&error))?;
@@ -269,13 +290,15 @@ async fn join<C: Types, M: Machine>(
         .await
         .map_err(|error| failed(&error))?;
     if is_only_voter {
-        // A sole voter starts the election without waiting for a timeout. If it already leads, Raft ignores the call.
+        // A sole voter starts the election without waiting for a timeout. If it already leads, Raft
+        // ignores the call.
         raft.trigger().elect().await.map_err(|error| failed(&error))?;
     }
     Ok((raft, is_only_voter))
 }
 
-/// Flushes the store twice a second if new entries were applied. Stops when the sender of `end` is dropped.
+/// Flushes the store twice a second if new entries were applied. Stops when the sender of `end` is
+/// dropped.
 fn flush_now_and_then(machine: &impl Machine, view: &View, end: &std_mpsc::Receiver<()>) {
     let mut flushed = None;
     let mut is_told = false;

@@ -1,7 +1,8 @@
-//! Changes Raft's membership, one step at a time, until it matches the coordinators recorded in the cluster state.
+//! Changes Raft's membership, one step at a time, until it matches the coordinators recorded in the
+//! cluster state.
 //!
-//! [`next_step`] decides and is pure; [`keep`] runs it on the leader. Each step follows from the current facts alone, so a new
-//! leader continues where the last one stopped.
+//! [`next_step`] decides and is pure; [`keep`] runs it on the leader. Each step follows from the
+//! current facts alone, so a new leader continues where the last one stopped.
 
 use super::types::{Member, MemberId, Types};
 use crate::leadership::Leadership;
@@ -11,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A learner may become a voter when it lags by at most this many entries, because it then catches up almost at once.
+/// A learner may become a voter when it lags by at most this many entries, because it then catches
+/// up almost at once.
 const LAG_MAX: u64 = 200;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long a step waits for a quorum. If the quorum is lost, the next leader repeats the step.
@@ -61,7 +63,8 @@ impl Step {
     }
 }
 
-/// Returns the next step towards the desired membership. The leader removes its own vote last, when the others can take over.
+/// Returns the next step towards the desired membership. The leader removes its own vote last, when
+/// the others can take over.
 pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     let voters = voters_wanted(look);
     if look.is_joint {
@@ -70,10 +73,12 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     for (id, member) in &look.desired {
         match look.members.get(id) {
             None => return Some(Step::AddLearner(*id, member.clone())),
-            // Update a member only if its peer id is the same or still unknown: a member number never moves to another peer, and a member
-            // that lost its log gets a new number. The peer id is unknown after a recovery, or if the cluster was created without a
-            // network.
-            Some(known) if known != member && (known.peer == member.peer || known.peer.is_empty()) => {
+            // Update a member only if its peer id is the same or still unknown: a member number
+            // never moves to another peer, and a member that lost its log gets a new number. The
+            // peer id is unknown after a recovery, or if the cluster was created without a network.
+            Some(known)
+                if known != member && (known.peer == member.peer || known.peer.is_empty()) =>
+            {
                 return Some(Step::Update(*id, member.clone()));
             }
             Some(_) => {}
@@ -90,16 +95,20 @@ pub fn next_step(look: &MembershipFacts) -> Option<Step> {
     (voters != look.voters).then_some(Step::SetVoters(voters))
 }
 
-/// Chooses the largest odd set of possible voters. Current voters keep their vote, so that a short outage changes nothing.
+/// Chooses the largest odd set of possible voters. Current voters keep their vote, so that a short
+/// outage changes nothing.
 fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
     let has_caught_up = |id: &MemberId| {
         let matched = look.matched.get(id).copied();
-        *id == look.me || matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= look.last_log)
+        *id == look.me
+            || matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= look.last_log)
     };
     let mut able: Vec<MemberId> = look
         .desired
         .keys()
-        .filter(|id| look.members.contains_key(id) && (look.voters.contains(id) || has_caught_up(id)))
+        .filter(|id| {
+            look.members.contains_key(id) && (look.voters.contains(id) || has_caught_up(id))
+        })
         .copied()
         .collect();
     if !able.iter().any(has_caught_up) {
@@ -111,7 +120,8 @@ fn voters_wanted(look: &MembershipFacts) -> BTreeSet<MemberId> {
     let mut going = look.voters.iter().filter(|id| !look.desired.contains_key(id)).peekable();
     let is_heard = going.peek().is_some() && going.all(|id| look.leaving.contains(id));
     if is_heard && !look.is_joint && count < odd(look.desired.len()).min(look.voters.len()) {
-        // Keep the current voters while a coordinator joins. Dropping a voter now would leave fewer copies of acknowledged writes.
+        // Keep the current voters while a coordinator joins. Dropping a voter now would leave fewer
+        // copies of acknowledged writes.
         return look.voters.clone();
     }
     able.into_iter().take(count).collect()
@@ -129,7 +139,8 @@ pub fn look<C: Types>(raft: &Raft<C>, roster: &impl Roster) -> Option<Membership
     let metrics = raft.metrics().borrow().clone();
     let replication = metrics.replication?;
     let membership = metrics.membership_config.membership();
-    let matched = |(id, matched): (MemberId, Option<openraft::LogId<MemberId>>)| Some((id, matched?.index));
+    let matched =
+        |(id, matched): (MemberId, Option<openraft::LogId<MemberId>>)| Some((id, matched?.index));
     Some(MembershipFacts {
         me: metrics.id,
         desired,
@@ -169,12 +180,14 @@ pub trait Roster: Send + Sync + 'static {
         BTreeSet::new()
     }
 
-    /// Returns the leaving coordinators that must wait, because they hold chunks that the remaining coordinators still need.
+    /// Returns the leaving coordinators that must wait, because they hold chunks that the remaining
+    /// coordinators still need.
     fn needed(&self) -> BTreeSet<MemberId> {
         BTreeSet::new()
     }
 
-    /// The leader of `term` reports that Raft has removed this member. The call repeats while the member is listed as leaving.
+    /// The leader of `term` reports that Raft has removed this member. The call repeats while the
+    /// member is listed as leaving.
     fn left(&self, _term: u64, _member: MemberId) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -187,7 +200,11 @@ impl<F: Fn() -> Option<BTreeMap<MemberId, Member>> + Send + Sync + 'static> Rost
 }
 
 /// Keeps Raft's membership in sync with `roster` whenever this member leads, until Raft ends.
-pub async fn keep<C: Types>(raft: Raft<C>, mut leadership: watch::Receiver<Leadership>, roster: impl Roster) {
+pub async fn keep<C: Types>(
+    raft: Raft<C>,
+    mut leadership: watch::Receiver<Leadership>,
+    roster: impl Roster,
+) {
     loop {
         if leadership.wait_for(|leadership| leadership.is_ours).await.is_err() {
             return;
@@ -223,7 +240,8 @@ mod tests {
         ids.iter().map(|id| (*id, member(*id))).collect()
     }
 
-    /// Builds a test case in which member 1 leads. The log ends at entry 1000, which all members have unless they are listed as behind.
+    /// Builds a test case in which member 1 leads. The log ends at entry 1000, which all members
+    /// have unless they are listed as behind.
     fn case(
         desired: &[MemberId],
         known: &[MemberId],
@@ -257,11 +275,19 @@ mod tests {
             ("three have caught up", case(&[1, 2, 3], &[1, 2, 3], &[1], &[]), vote(&[1, 2, 3])),
             ("a voter is down", case(&[1, 2, 3], &[1, 2, 3], &[1, 2, 3], &[3]), None),
             ("a fourth waits", case(&[1, 2, 3, 4], &[1, 2, 3, 4], &[1, 2, 3], &[3]), None),
-            ("five", case(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[1, 2, 3], &[]), vote(&[1, 2, 3, 4, 5])),
+            (
+                "five",
+                case(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[1, 2, 3], &[]),
+                vote(&[1, 2, 3, 4, 5]),
+            ),
             ("one of three goes", case(&[1, 2], &[1, 2, 3], &[1, 2, 3], &[]), vote(&[1])),
             ("and leaves", case(&[1, 2], &[1, 2, 3], &[1], &[]), Some(Step::Remove(3))),
             ("one is replaced", case(&[1, 2, 4], &[1, 2, 3], &[1, 2, 3], &[]), add(4)),
-            ("by one that caught up", case(&[1, 2, 4], &[1, 2, 3, 4], &[1, 2, 3], &[]), vote(&[1, 2, 4])),
+            (
+                "by one that caught up",
+                case(&[1, 2, 4], &[1, 2, 3, 4], &[1, 2, 3], &[]),
+                vote(&[1, 2, 4]),
+            ),
             (
                 "five lose two at once",
                 case(&[1, 2, 3], &[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5], &[]),
@@ -337,7 +363,11 @@ mod tests {
         needed.needed = needed.leaving.clone();
         assert_eq!(next_step(&needed), vote(&[1]), "its vote goes first, whatever it holds");
         needed.voters = BTreeSet::from([1]);
-        assert_eq!((next_step(&needed), has_left(&needed)), (None, None), "it stays for what it holds");
+        assert_eq!(
+            (next_step(&needed), has_left(&needed)),
+            (None, None),
+            "it stays for what it holds"
+        );
         needed.needed.clear();
         assert_eq!(next_step(&needed), Some(Step::Remove(3)));
         for (what, look, expected) in [
@@ -371,7 +401,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// From any membership, the steps terminate. If enough members have caught up, the voters are then all desired and odd in number.
+        /// From any membership, the steps terminate. If enough members have caught up, the voters
+        /// are then all desired and odd in number.
         #[test]
         fn steps_come_to_an_end(
             desired in proptest::collection::btree_set(1_u64..7, 1..6),

@@ -1,13 +1,15 @@
-//! The payload of one log entry: the leader's time and a batch of commands. Byte layout, little-endian:
+//! The payload of one log entry: the leader's time and a batch of commands. Byte layout,
+//! little-endian:
 //!
 //! ```text
 //! 1 u8 │ now u64 │            count u32 │ count × (length u32 │ command)
 //! 2 u8 │ now u64 │ term u64 │ count u32 │ count × (length u32 │ command)
 //! ```
-//! The second form is written if some commands are *fenced*: proposed by the leader of one term and valid in no other
-//! term ([`Engine::in_term`]). The top bit of a command's length marks it as fenced. The code that hands an entry to
-//! Raft cannot know which term the entry will get, since the same member may be re-elected at that moment. So the
-//! payload carries the term, and every member compares it with the entry's term when it applies the entry.
+//! The second form is written if some commands are *fenced*: proposed by the leader of one term and
+//! valid in no other term ([`Engine::in_term`]). The top bit of a command's length marks it as
+//! fenced. The code that hands an entry to Raft cannot know which term the entry will get, since
+//! the same member may be re-elected at that moment. So the payload carries the term, and every
+//! member compares it with the entry's term when it applies the entry.
 //!
 //! [`Engine::in_term`]: crate::engine::Engine::in_term
 
@@ -20,7 +22,8 @@ use std::fmt;
 
 const VERSION_PLAIN: u8 = 1;
 const VERSION_FENCED: u8 = 2;
-/// Set in a command's length field if the command is valid in only one term (fenced). No command is long enough to need this bit.
+/// Set in a command's length field if the command is valid in only one term (fenced). No command is
+/// long enough to need this bit.
 const FENCED_BIT: u32 = 1 << 31;
 
 /// Why an entry's payload cannot be understood.
@@ -53,7 +56,8 @@ pub struct DecodedPayload {
 }
 
 impl DecodedPayload {
-    /// Returns a reply for every command: from `applied`, or a refusal for a skipped command. `None` if `applied` has the wrong length.
+    /// Returns a reply for every command: from `applied`, or a refusal for a skipped command.
+    /// `None` if `applied` has the wrong length.
     pub fn answers(&self, applied: Vec<Reply>) -> Option<Vec<Reply>> {
         if applied.len() != self.commands.len() {
             return None;
@@ -71,7 +75,8 @@ impl Payload {
         Payload::fenced(now, None, commands.map(|command| (command, false)))
     }
 
-    /// Builds a payload from encoded commands, each with a flag for "valid in `term` only". Without a term no flag may be set.
+    /// Builds a payload from encoded commands, each with a flag for "valid in `term` only". Without
+    /// a term no flag may be set.
     pub fn fenced<'a>(
         now: Timestamp,
         term: Option<u64>,
@@ -106,14 +111,19 @@ impl Payload {
         Ok(self.head()?.now)
     }
 
-    /// Decodes the payload of a log entry with the term `entry_term`. Commands that are valid only in another term are skipped, but decoded
-    /// first: if one member could read their bytes and another could not, the members would diverge.
+    /// Decodes the payload of a log entry with the term `entry_term`. Commands that are valid only
+    /// in another term are skipped, but decoded first: if one member could read their bytes and
+    /// another could not, the members would diverge.
     pub fn decode(&self, entry_term: u64) -> Result<DecodedPayload, Error> {
         let PayloadHeader { now, term, count, mut rest } = self.head()?;
-        // Every command takes at least four bytes. Cap the allocation by that, in case `count` is corrupt.
+        // Every command takes at least four bytes. Cap the allocation by that, in case `count` is
+        // corrupt.
         let room = (count as usize).min(rest.len() / 4);
-        let mut content =
-            DecodedPayload { now, commands: Vec::with_capacity(room), is_good: Vec::with_capacity(room) };
+        let mut content = DecodedPayload {
+            now,
+            commands: Vec::with_capacity(room),
+            is_good: Vec::with_capacity(room),
+        };
         for number in 0..count as usize {
             let (length, after) = rest.split_first_chunk::<4>().ok_or(Error::Short)?;
             let length = u32::from_le_bytes(*length);
@@ -202,7 +212,8 @@ mod tests {
     /// Builds a payload of three commands: `a` and `c` are valid in any term, `b` only in term 5.
     fn mixed() -> (Payload, [Command; 3]) {
         let commands = [command("a"), command("b"), command("c")];
-        let bytes: Vec<Vec<u8>> = commands.iter().map(|command| command.encode(OLDEST).unwrap()).collect();
+        let bytes: Vec<Vec<u8>> =
+            commands.iter().map(|command| command.encode(OLDEST).unwrap()).collect();
         let fenced = bytes.iter().map(Vec::as_slice).zip([false, true, false]);
         (Payload::fenced(Timestamp(77), Some(5), fenced), commands)
     }
@@ -210,7 +221,8 @@ mod tests {
     #[test]
     fn payloads_come_back_and_malformed_ones_are_refused() {
         let commands = [command("a"), command("b")];
-        let bytes: Vec<Vec<u8>> = commands.iter().map(|command| command.encode(OLDEST).unwrap()).collect();
+        let bytes: Vec<Vec<u8>> =
+            commands.iter().map(|command| command.encode(OLDEST).unwrap()).collect();
         let plain = Payload::new(Timestamp(77), bytes.iter().map(Vec::as_slice));
         for term in [0, 1, u64::MAX] {
             let content = plain.decode(term).unwrap();
@@ -253,16 +265,23 @@ mod tests {
         }
     }
 
-    /// Entries that older builds wrote stay readable, and entries without term-bound commands are still written in the old form.
+    /// Entries that older builds wrote stay readable, and entries without term-bound commands are
+    /// still written in the old form.
     #[test]
     fn the_old_form_is_read_and_written() {
         let old = "014d0000000000000002000000080000000101010700016100080000000101010700016200";
         let byte = |at: usize| u8::from_str_radix(&old[2 * at..2 * at + 2], 16).unwrap();
         let old = Payload::from_bytes((0..old.len() / 2).map(byte).collect());
         let commands = [command("a"), command("b")];
-        assert_eq!((old.now().unwrap(), old.decode(9).unwrap().commands), (Timestamp(77), commands.to_vec()));
+        assert_eq!(
+            (old.now().unwrap(), old.decode(9).unwrap().commands),
+            (Timestamp(77), commands.to_vec())
+        );
         let bytes = commands.map(|command| command.encode(OLDEST).unwrap());
-        assert_eq!(Payload::new(Timestamp(77), bytes.iter().map(Vec::as_slice)).bytes(), old.bytes());
+        assert_eq!(
+            Payload::new(Timestamp(77), bytes.iter().map(Vec::as_slice)).bytes(),
+            old.bytes()
+        );
     }
 
     /// The next version must be able to read these log bytes, so they must not change.

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// How long the start waits for a sole voter to become leader. A sole voter needs no other votes, so the timeout only catches a hang.
+/// How long the start waits for a sole voter to become leader. A sole voter needs no other votes,
+/// so the timeout only catches a hang.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
 /// A member's current role.
@@ -74,7 +75,8 @@ pub struct MemberStatus {
     pub matched: Option<u64>,
 }
 
-/// A handle to a running Raft member. Dropping the handle asks the member to stop; [`Replica::shutdown`] also waits for the stop.
+/// A handle to a running Raft member. Dropping the handle asks the member to stop;
+/// [`Replica::shutdown`] also waits for the stop.
 pub struct Replica<C: Types = TypeConfig> {
     pub(super) raft: Raft<C>,
     pub(super) view: Arc<View>,
@@ -101,8 +103,9 @@ pub(super) fn halt(view: &View, stop: &watch::Sender<bool>, why: String) {
 }
 
 impl Replica {
-    /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the member runs. If the member is the only
-    /// voter, it is then the leader and has applied its whole log. If `network` is `None`, the cluster has only this member.
+    /// Starts a member on a data folder; `queue` carries the engine's requests. Returns once the
+    /// member runs. If the member is the only voter, it is then the leader and has applied its
+    /// whole log. If `network` is `None`, the cluster has only this member.
     pub async fn start<M: Machine>(
         config: Config,
         start: Start,
@@ -153,8 +156,9 @@ impl<C: Types> Replica<C> {
         halt(&self.view, &self.stop, why);
     }
 
-    /// Waits until this member stops by itself, and returns the reason: a disk failure, an entry that could not be applied, or a
-    /// [halt](Replica::halt). The member then serves no requests, and the process should exit.
+    /// Waits until this member stops by itself, and returns the reason: a disk failure, an entry
+    /// that could not be applied, or a [halt](Replica::halt). The member then serves no requests,
+    /// and the process should exit.
     pub async fn stopped(&self) -> String {
         let mut ended = self.ended.clone();
         let _ = ended.wait_for(|ended| *ended).await;
@@ -229,7 +233,8 @@ impl<C: Types> Replica<C> {
         metrics.membership_config.membership().voter_ids().eq([metrics.id]).then_some(metrics.id)
     }
 
-    /// Starts the task that matches Raft's membership to the coordinators that `roster` lists, whenever this member leads.
+    /// Starts the task that matches Raft's membership to the coordinators that `roster` lists,
+    /// whenever this member leads.
     pub fn keep_membership(&self, roster: impl Roster) {
         self.runtime.spawn(membership::keep(self.raft.clone(), self.leadership(), roster));
     }

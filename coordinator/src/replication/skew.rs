@@ -1,13 +1,15 @@
-//! Handles clock skew. A member whose wall clock is more than five seconds off the voters' median may not lead, because cluster time would
-//! follow that clock. This module is pure; [`watch`] does the I/O.
+//! Handles clock skew. A member whose wall clock is more than five seconds off the voters' median
+//! may not lead, because cluster time would follow that clock. This module is pure; [`watch`] does
+//! the I/O.
 //!
-//! [`judge`] compares clocks, each known to within half a round trip, and never blames a clock for that uncertainty. With an even
-//! number of clocks, every value between the middle two counts as the median. So neither of two differing clocks is wrong, and
-//! some member may always lead.
+//! [`judge`] compares clocks, each known to within half a round trip, and never blames a clock for
+//! that uncertainty. With an even number of clocks, every value between the middle two counts as
+//! the median. So neither of two differing clocks is wrong, and some member may always lead.
 //!
-//! [`Keeper`] decides this member's reaction, and never leaves the cluster without a leader. A leader with a wrong clock hands
-//! over only when a voter with a right clock has the whole log, and resumes if no voter takes over. A follower with a wrong clock
-//! stands for election only after some time without a leader.
+//! [`Keeper`] decides this member's reaction, and never leaves the cluster without a leader. A
+//! leader with a wrong clock hands over only when a voter with a right clock has the whole log, and
+//! resumes if no voter takes over. A follower with a wrong clock stands for election only after
+//! some time without a leader.
 
 pub mod watch;
 
@@ -23,7 +25,8 @@ pub use lote_shared::model::member::CLOCK_OFF_MS as OFF_MS;
 
 /// A wrong clock counts as right again within this distance of the median.
 const BACK_MS: u64 = 4_000;
-/// A member that knows no other clock yet waits this long for the first answers before it stands for election.
+/// A member that knows no other clock yet waits this long for the first answers before it stands
+/// for election.
 const FIRST_ANSWERS_MS: u64 = 3_000;
 /// After this long without a leader, even a member with a wrong clock stands for election.
 const LEADERLESS_MS: u64 = 6_000;
@@ -42,7 +45,8 @@ pub struct Offset {
 }
 
 impl Offset {
-    /// Computes the offset of a clock that was asked at `before`, and whose answer arrived at `after`.
+    /// Computes the offset of a clock that was asked at `before`, and whose answer arrived at
+    /// `after`.
     pub fn measured(before: Reading, theirs: Timestamp, after: Reading) -> Offset {
         // Use the monotonic clock, because this member's wall clock may have jumped in between.
         let round_ms = after.monotonic_us.saturating_sub(before.monotonic_us).div_ceil(1_000);
@@ -62,8 +66,9 @@ impl Offset {
     }
 }
 
-/// Returns each clock's distance from the median in milliseconds, reduced by the measurement error; negative if the clock is behind.
-/// `clocks` holds the known clocks, this member's included. No clock is off until a majority of `voters` is known.
+/// Returns each clock's distance from the median in milliseconds, reduced by the measurement error;
+/// negative if the clock is behind. `clocks` holds the known clocks, this member's included. No
+/// clock is off until a majority of `voters` is known.
 pub fn judge(clocks: &BTreeMap<MemberId, Offset>, voters: usize) -> BTreeMap<MemberId, i64> {
     let sorted = |edge: fn(Offset) -> i128| {
         let mut edges: Vec<i128> = clocks.values().copied().map(edge).collect();
@@ -110,7 +115,8 @@ pub struct ClockFacts {
 pub struct ElectionPermission {
     /// Whether the member may stand for election.
     pub stands: bool,
-    /// Whether a leader may continue. If false, it stops sending heartbeats, so that another member is elected.
+    /// Whether a leader may continue. If false, it stops sending heartbeats, so that another member
+    /// is elected.
     pub leads: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Integration tests of replication: openraft's storage suite, restarts, kills, damage, snapshots, group commit, and members over libp2p.
+//! Integration tests of replication: openraft's storage suite, restarts, kills, damage, snapshots,
+//! group commit, and members over libp2p.
 
 mod cluster;
 mod damage;

@@ -1,6 +1,7 @@
 //! The types that configure openraft, and their encoding.
 //!
-//! Lote defines its own encoding, because logs and snapshots must stay readable across openraft upgrades.
+//! Lote defines its own encoding, because logs and snapshots must stay readable across openraft
+//! upgrades.
 
 use super::apply::snapshot::SnapshotFile;
 use super::folder::log::{self, EntryId};
@@ -38,7 +39,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-/// An openraft configuration with Lote's types and any runtime, so that the simulator can use its own runtime.
+/// An openraft configuration with Lote's types and any runtime, so that the simulator can use its
+/// own runtime.
 pub trait Types:
     RaftTypeConfig<
         D = Payload,
@@ -165,7 +167,10 @@ pub fn from_id(id: EntryId) -> LogId<MemberId> {
 }
 
 /// Combines a membership with the id of the entry that made it.
-pub fn stored_membership(id: Option<EntryId>, row: &MembershipRow) -> StoredMembership<MemberId, Member> {
+pub fn stored_membership(
+    id: Option<EntryId>,
+    row: &MembershipRow,
+) -> StoredMembership<MemberId, Member> {
     StoredMembership::new(id.map(from_id), row.clone().into())
 }
 

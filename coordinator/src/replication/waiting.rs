@@ -1,8 +1,8 @@
 //! The driver's queue of proposals, from which it builds log entries in order.
 //!
-//! Adding many tasks is bulk work: an entry carries a bounded amount of it, and other proposals overtake the remaining
-//! bulk. So a caller who adds a million tasks delays a small write by one entry at most. Bulk proposals keep their
-//! order among themselves, and so do the other proposals.
+//! Adding many tasks is bulk work: an entry carries a bounded amount of it, and other proposals
+//! overtake the remaining bulk. So a caller who adds a million tasks delays a small write by one
+//! entry at most. Bulk proposals keep their order among themselves, and so do the other proposals.
 
 use super::peers::forward::EngineAnswer;
 use super::peers::wire::WireBytes;
@@ -15,12 +15,14 @@ use tokio::time::Instant;
 
 /// Maximum bytes of task submissions in one log entry; enough for a few hundred tasks.
 const BULK_BYTES_MAX: usize = 16 * 1024;
-/// A batch forwarded by another member counts as bulk work, which other proposals may overtake, if it has at least this many bytes.
+/// A batch forwarded by another member counts as bulk work, which other proposals may overtake, if
+/// it has at least this many bytes.
 const BULK_BYTES_MIN: usize = 8 * 1024;
 
 pub type Answer<T> = oneshot::Sender<Result<T, Unavailable>>;
 
-/// Commands that stay together: one local caller's proposal, or a batch forwarded by another member.
+/// Commands that stay together: one local caller's proposal, or a batch forwarded by another
+/// member.
 #[derive(Debug)]
 pub enum QueuedProposal {
     Own {
@@ -42,7 +44,13 @@ impl QueuedProposal {
     pub fn own(proposal: Proposal, deadline: Instant) -> QueuedProposal {
         let is_bulk = matches!(proposal.command.action, Action::TasksAdd { .. });
         let command = WireBytes(proposal.bytes.into());
-        QueuedProposal::Own { command, answer: Some(proposal.answer), deadline, term: proposal.term, is_bulk }
+        QueuedProposal::Own {
+            command,
+            answer: Some(proposal.answer),
+            deadline,
+            term: proposal.term,
+            is_bulk,
+        }
     }
 
     pub fn commands(&self) -> &[WireBytes] {
@@ -74,7 +82,9 @@ impl QueuedProposal {
     /// Whether a caller still waits for the item's answer.
     pub fn is_awaited(&self) -> bool {
         match self {
-            QueuedProposal::Own { answer, .. } => answer.as_ref().is_some_and(|answer| !answer.is_closed()),
+            QueuedProposal::Own { answer, .. } => {
+                answer.as_ref().is_some_and(|answer| !answer.is_closed())
+            }
             QueuedProposal::Forwarded { answer, .. } => !answer.is_closed(),
         }
     }
@@ -131,8 +141,8 @@ impl ProposalQueue {
         self.bytes += item.bytes();
     }
 
-    /// Takes as many proposals as fit into the next log entry. Term-bound proposals in one entry all have the same term. Drops proposals
-    /// that no caller waits for any more.
+    /// Takes as many proposals as fit into the next log entry. Term-bound proposals in one entry
+    /// all have the same term. Drops proposals that no caller waits for any more.
     pub fn take(&mut self) -> Vec<QueuedProposal> {
         let mut taken: Vec<QueuedProposal> = Vec::new();
         let mut commands = 0;
@@ -181,7 +191,8 @@ impl ProposalQueue {
         self.drop_unless(QueuedProposal::is_awaited);
     }
 
-    /// Fails the proposals that are bound to a term other than `led`. `led` is the term in which this member leads; `None` on a follower.
+    /// Fails the proposals that are bound to a term other than `led`. `led` is the term in which
+    /// this member leads; `None` on a follower.
     pub fn fence(&mut self, led: Option<u64>) {
         let is_past = |item: &QueuedProposal| matches!(item, QueuedProposal::Own { term, .. } if term.is_some() && *term != led);
         if self.items.iter().any(is_past) {
@@ -190,7 +201,8 @@ impl ProposalQueue {
         }
     }
 
-    /// Empties the queue because the disk is full. Local callers retry later; other members retry with the then current leader.
+    /// Empties the queue because the disk is full. Local callers retry later; other members retry
+    /// with the then current leader.
     pub fn refuse_all(&mut self, why: &str) {
         for item in std::mem::take(self).items {
             if let QueuedProposal::Own { answer: Some(answer), .. } = item {
@@ -222,7 +234,16 @@ mod tests {
     ) -> (QueuedProposal, oneshot::Receiver<Result<Reply, Unavailable>>) {
         let (answer, wait) = oneshot::channel();
         let command = WireBytes(vec![0; size].into());
-        (QueuedProposal::Own { command, answer: Some(answer), deadline, term: None, is_bulk: false }, wait)
+        (
+            QueuedProposal::Own {
+                command,
+                answer: Some(answer),
+                deadline,
+                term: None,
+                is_bulk: false,
+            },
+            wait,
+        )
     }
 
     fn sizes(items: &[QueuedProposal]) -> Vec<usize> {
@@ -247,7 +268,9 @@ mod tests {
         assert_eq!(sizes(&waiting.take()), [1, COMMAND_BYTES_MAX - 1]);
         drop(waits.remove(3));
         assert_eq!(sizes(&waiting.take()), [2, 4], "nobody waits for the third");
-        assert!(waiting.is_empty() && waiting.has_room() && waiting.bytes == 0 && waiting.commands == 0);
+        assert!(
+            waiting.is_empty() && waiting.has_room() && waiting.bytes == 0 && waiting.commands == 0
+        );
     }
 
     #[tokio::test]

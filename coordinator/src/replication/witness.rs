@@ -1,14 +1,17 @@
-//! Detects whether this member's disk is an outdated copy. The member asks the other members before it takes part in Raft.
+//! Detects whether this member's disk is an outdated copy. The member asks the other members before
+//! it takes part in Raft.
 //!
-//! A disk may come back as an older copy of itself, such as a snapshot of a virtual machine. The copy is undamaged, but lacks entries and
-//! votes that this member had confirmed. The member's vote could then elect a leader that lacks acknowledged writes. Only the others can
-//! detect this, because a leader remembers how much each member has confirmed. So a member neither votes nor accepts entries until all
-//! others have answered or [`GRACE`] has passed; a dead member must not block the rest. Late answers still count, and a leader also reports
-//! without being asked, in case the old disk does not list that leader. If any member remembers more than this disk holds, this member
-//! stops with an error.
+//! A disk may come back as an older copy of itself, such as a snapshot of a virtual machine. The
+//! copy is undamaged, but lacks entries and votes that this member had confirmed. The member's vote
+//! could then elect a leader that lacks acknowledged writes. Only the others can detect this,
+//! because a leader remembers how much each member has confirmed. So a member neither votes nor
+//! accepts entries until all others have answered or [`GRACE`] has passed; a dead member must not
+//! block the rest. Late answers still count, and a leader also reports without being asked, in case
+//! the old disk does not list that leader. If any member remembers more than this disk holds, this
+//! member stops with an error.
 //!
-//! [`Inquiry`] decides and is pure; [`watch`] asks. An old copy stays undetected if the only member that remembers is gone too,
-//! which is more than the loss of one disk.
+//! [`Inquiry`] decides and is pure; [`watch`] asks. An old copy stays undetected if the only member
+//! that remembers is gone too, which is more than the loss of one disk.
 
 use super::folder::log::{self, EntryId, Log};
 use super::peers::transport::{Links, peer_of};
@@ -28,7 +31,8 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// The retry interval once this member takes part in Raft.
 const ASK_LATER: Duration = Duration::from_secs(5);
 
-/// A log's last durable entry, and the vote at that time. Entries may be truncated under a later vote, but never under the same vote.
+/// A log's last durable entry, and the vote at that time. Entries may be truncated under a later
+/// vote, but never under the same vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Standing {
     /// The vote: its term, and the member voted for.
@@ -43,10 +47,14 @@ impl Standing {
 
     /// Reads the vote and the last entry from a log's state.
     pub fn of(state: &log::State) -> Standing {
-        Standing { vote: state.vote.map_or((0, 0), |vote| (vote.term, vote.node)), last: state.last }
+        Standing {
+            vote: state.vote.map_or((0, 0), |vote| (vote.term, vote.node)),
+            last: state.last,
+        }
     }
 
-    /// Builds the message with which a leader tells a member how much of the log that member has acknowledged.
+    /// Builds the message with which a leader tells a member how much of the log that member has
+    /// acknowledged.
     pub fn told(&self) -> RaftQuestion {
         let vote = WireVote { term: self.vote.0, member: self.vote.1, committed: true };
         RaftQuestion::Confirmed { vote, last: self.last.map(WireId::from) }
@@ -61,10 +69,14 @@ impl Standing {
     }
 
     fn answered(known: Option<(WireVote, Option<WireId>)>) -> Option<Standing> {
-        known.map(|(vote, last)| Standing { vote: (vote.term, vote.member), last: last.map(EntryId::from) })
+        known.map(|(vote, last)| Standing {
+            vote: (vote.term, vote.member),
+            last: last.map(EntryId::from),
+        })
     }
 
-    /// Whether this disk is behind the position `known` that another member remembers, and so is an outdated copy.
+    /// Whether this disk is behind the position `known` that another member remembers, and so is an
+    /// outdated copy.
     fn is_older_than(&self, known: &Standing) -> bool {
         self.vote <= known.vote && self.last < known.last
     }
@@ -86,7 +98,12 @@ impl Memory {
     }
 
     /// Whether `member` acknowledged `entry` to the leader that had `vote`.
-    pub fn has_confirmed(&self, member: MemberId, vote: (u64, MemberId), entry: Option<EntryId>) -> bool {
+    pub fn has_confirmed(
+        &self,
+        member: MemberId,
+        vote: (u64, MemberId),
+        entry: Option<EntryId>,
+    ) -> bool {
         self.of(member).is_some_and(|known| known.vote == vote && entry <= known.last)
     }
 }
@@ -96,9 +113,11 @@ impl Memory {
 enum Next {
     /// These members have not answered yet.
     Ask(Vec<MemberId>),
-    /// All members have answered, and this disk holds everything that this member acknowledged to them.
+    /// All members have answered, and this disk holds everything that this member acknowledged to
+    /// them.
     Done,
-    /// This disk is an outdated copy: it lacks data that this member acknowledged to the named member.
+    /// This disk is an outdated copy: it lacks data that this member acknowledged to the named
+    /// member.
     Older(MemberId),
 }
 
@@ -111,25 +130,31 @@ struct Inquiry {
 }
 
 impl Inquiry {
-    /// Records the answers and chooses the next step. `now` is the disk's current vote and last entry. It is needed because a late answer
-    /// also covers entries that this member has acknowledged since its start.
+    /// Records the answers and chooses the next step. `now` is the disk's current vote and last
+    /// entry. It is needed because a late answer also covers entries that this member has
+    /// acknowledged since its start.
     fn next(&mut self, answers: &[(MemberId, Option<Standing>)], now: Standing) -> Next {
         for (member, known) in answers {
-            let is_older = |known: &Standing| self.own.is_older_than(known) && now.is_older_than(known);
+            let is_older =
+                |known: &Standing| self.own.is_older_than(known) && now.is_older_than(known);
             if known.as_ref().is_some_and(is_older) {
                 return Next::Older(*member);
             }
             self.others.remove(member);
         }
-        if self.others.is_empty() { Next::Done } else { Next::Ask(self.others.iter().copied().collect()) }
+        if self.others.is_empty() {
+            Next::Done
+        } else {
+            Next::Ask(self.others.iter().copied().collect())
+        }
     }
 }
 
 /// A leader's id, and the log position that this member has acknowledged to that leader.
 pub type LeaderTestimony = (MemberId, Standing);
 
-/// Asks the others until each has answered, and listens to leaders' reports until Raft ends. Calls `join` once this member may
-/// take part. Returns the reason if the member must stop.
+/// Asks the others until each has answered, and listens to leaders' reports until Raft ends. Calls
+/// `join` once this member may take part. Returns the reason if the member must stop.
 pub async fn watch<C: Types>(
     raft: &Raft<C>,
     links: Option<&Links>,
@@ -151,8 +176,9 @@ pub async fn watch<C: Types>(
 
 fn is_old<C: Types>(raft: &Raft<C>, witness: MemberId) -> String {
     format!(
-        "the data folder is an older copy: member {witness} remembers entries that this member {} had confirmed and that \
-         are missing here; start with an empty folder and `lote coordinator --join … --replace`, or see `lote recover`",
+        "the data folder is an older copy: member {witness} remembers entries that this member {} \
+         had confirmed and that are missing here; start with an empty folder and `lote \
+         coordinator --join … --replace`, or see `lote recover`",
         raft.metrics().borrow().id
     )
 }
@@ -165,7 +191,8 @@ async fn inquire<C: Types>(
 ) -> Result<(), String> {
     let metrics = raft.server_metrics().borrow().clone();
     let membership = metrics.membership_config.membership();
-    let voters: BTreeSet<MemberId> = membership.voter_ids().filter(|id| *id != metrics.id).collect();
+    let voters: BTreeSet<MemberId> =
+        membership.voter_ids().filter(|id| *id != metrics.id).collect();
     let members: BTreeMap<MemberId, Member> =
         membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
     // Without a network, skip the check: no other member can answer or request a vote.
@@ -253,7 +280,9 @@ mod tests {
         memory.note(2, standing(6, 5, 90));
         assert_eq!(memory.of(2), Some(standing(6, 5, 90)), "under a later vote less may be there");
         let at = |index| Some(EntryId { term: 5, node: 1, index });
-        for (vote, index, expected) in [(6, 90, true), (6, 91, false), (5, 90, false), (7, 90, false)] {
+        for (vote, index, expected) in
+            [(6, 90, true), (6, 91, false), (5, 90, false), (7, 90, false)]
+        {
             assert_eq!(memory.has_confirmed(2, (vote, 1), at(index)), expected, "{vote} {index}");
         }
         assert!(!memory.has_confirmed(3, (6, 1), at(1)));
@@ -275,7 +304,11 @@ mod tests {
     fn a_late_answer_may_tell_of_what_came_after_the_start() {
         let late = [(3, Some(standing(6, 6, 120)))];
         let mut inquiry = Inquiry { own: standing(5, 5, 90), others: BTreeSet::from([3]) };
-        assert_eq!(inquiry.next(&late, standing(6, 6, 120)), Next::Done, "it has confirmed all that since");
+        assert_eq!(
+            inquiry.next(&late, standing(6, 6, 120)),
+            Next::Done,
+            "it has confirmed all that since"
+        );
         let mut inquiry = Inquiry { own: standing(5, 5, 90), others: BTreeSet::from([3]) };
         assert_eq!(inquiry.next(&late, standing(6, 6, 119)), Next::Older(3));
     }

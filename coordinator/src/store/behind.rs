@@ -1,13 +1,17 @@
-//! A write-behind [`Store`]: it accepts batches at once, and a background thread writes them to an inner store.
+//! A write-behind [`Store`]: it accepts batches at once, and a background thread writes them to an
+//! inner store.
 //!
-//! Every write to the cluster waits until its entry is applied. sled takes 10 to 20 µs per row, and half a millisecond and a dozen wake-ups
-//! for the smallest batch. With this store, an entry is answered as soon as its rows are in memory. The log provides durability. Rows are
-//! written in log order, so a crash leaves the rows of an earlier entry, as it could without this store. A row that changes again while it
-//! waits is written once.
+//! Every write to the cluster waits until its entry is applied. sled takes 10 to 20 µs per row, and
+//! half a millisecond and a dozen wake-ups for the smallest batch. With this store, an entry is
+//! answered as soon as its rows are in memory. The log provides durability. Rows are written in log
+//! order, so a crash leaves the rows of an earlier entry, as it could without this store. A row
+//! that changes again while it waits is written once.
 //!
-//! While the disk is full, accepted rows wait in memory. Few rows arrive then, because the log has no space either.
+//! While the disk is full, accepted rows wait in memory. Few rows arrive then, because the log has
+//! no space either.
 //!
-//! Reads see all accepted rows. Unwritten rows are in two maps: one being filled and one being written.
+//! Reads see all accepted rows. Unwritten rows are in two maps: one being filled and one being
+//! written.
 
 use super::{Error, Store, Write};
 use parking_lot::{Condvar, Mutex};
@@ -18,9 +22,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// With this many rows pending, writers wait until earlier rows are written. That is about 40 ms of sled's work.
+/// With this many rows pending, writers wait until earlier rows are written. That is about 40 ms of
+/// sled's work.
 const ROWS_MAX: usize = 4_000;
-/// A batch with fewer rows waits briefly for more. A short task's row is then written only once, which leaves the disk free for log syncs.
+/// A batch with fewer rows waits briefly for more. A short task's row is then written only once,
+/// which leaves the disk free for log syncs.
 const ROWS_SOON: usize = 1_000;
 const MOMENT: Duration = Duration::from_millis(100);
 /// The pause before a write to a full disk is retried.
@@ -91,7 +97,8 @@ impl State {
         for map in [&*self.writing, &self.filling] {
             for (taken, (key, value)) in map.range::<[u8], _>(range).enumerate() {
                 if taken == SLICE_ROWS {
-                    next = Some(next.take().map_or_else(|| key.clone(), |next| next.min(key.clone())));
+                    next =
+                        Some(next.take().map_or_else(|| key.clone(), |next| next.min(key.clone())));
                     break;
                 }
                 rows.insert(key.clone(), value.clone());
@@ -124,7 +131,8 @@ impl Shared {
             state.writing = Arc::new(std::mem::take(&mut state.filling));
             let rows = Arc::clone(&state.writing);
             drop(state);
-            let batch: Vec<Write> = rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+            let batch: Vec<Write> =
+                rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
             let result = self.write_when_there_is_room(inner, &batch);
             drop(rows);
             state = self.state.lock();
@@ -143,7 +151,8 @@ impl Shared {
         }
     }
 
-    /// Retries a write while the disk is full. If the store closes first, the next start restores the rows from the log.
+    /// Retries a write while the disk is full. If the store closes first, the next start restores
+    /// the rows from the log.
     fn write_when_there_is_room(&self, inner: &dyn Store, batch: &[Write]) -> Result<(), Error> {
         loop {
             let result = inner.write(batch);
@@ -209,7 +218,8 @@ impl Store for BehindStore {
             let mut newer = rows.iter().peekable();
             let mut goes_on = true;
             self.inner.scan(&start, next.as_deref().or(end), &mut |key, value| {
-                while let Some((newer_key, newer_value)) = newer.next_if(|(newer, _)| newer.as_slice() <= key)
+                while let Some((newer_key, newer_value)) =
+                    newer.next_if(|(newer, _)| newer.as_slice() <= key)
                 {
                     if let Some(value) = newer_value {
                         goes_on = each(newer_key, value);
@@ -259,8 +269,8 @@ impl Store for BehindStore {
 
     fn flush(&self) -> Result<(), Error> {
         let mut state = self.shared.state.lock();
-        // Wait for at most two background writes, which cover all earlier rows. Without the limit, concurrent writers could delay the flush
-        // for ever.
+        // Wait for at most two background writes, which cover all earlier rows. Without the limit,
+        // concurrent writers could delay the flush for ever.
         for _ in 0..2 {
             if state.is_writing() && !(state.filling.is_empty() && state.writing.is_empty()) {
                 state.hurries = true;

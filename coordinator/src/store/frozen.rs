@@ -1,11 +1,14 @@
-//! A point-in-time view of a store, which is read in batches of rows (slices) while writes continue.
+//! A point-in-time view of a store, which is read in batches of rows (slices) while writes
+//! continue.
 //!
-//! Copy-on-write: a writer first passes its keys to [`Frozen::before_write`], which saves the old values of rows not read yet, once each.
-//! [`Frozen::next_slice`] reads the next rows, and substitutes the saved values for the current ones. So the store's scans need not be
-//! consistent snapshots, and sled's are not.
+//! Copy-on-write: a writer first passes its keys to [`Frozen::before_write`], which saves the old
+//! values of rows not read yet, once each. [`Frozen::next_slice`] reads the next rows, and
+//! substitutes the saved values for the current ones. So the store's scans need not be consistent
+//! snapshots, and sled's are not.
 //!
-//! Each row that is changed before it is read costs memory: its key, its old value and [`KEPT_OVERHEAD`] bytes. Reading the row frees that
-//! memory, so the reader must keep up with the writes ([`Frozen::kept_bytes`]).
+//! Each row that is changed before it is read costs memory: its key, its old value and
+//! [`KEPT_OVERHEAD`] bytes. Reading the row frees that memory, so the reader must keep up with the
+//! writes ([`Frozen::kept_bytes`]).
 
 use super::{Error, Store};
 use std::collections::BTreeMap;
@@ -17,7 +20,8 @@ const KEPT_OVERHEAD: usize = 96;
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// The size limits of one batch of rows (a slice). A batch ends at the first row beyond either limit.
+/// The size limits of one batch of rows (a slice). A batch ends at the first row beyond either
+/// limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SliceMax {
     /// Maximum number of rows scanned, including new rows that are skipped.
@@ -26,13 +30,15 @@ pub struct SliceMax {
     pub bytes: usize,
 }
 
-/// The point-in-time view. The same thread writes the store and reads slices, so the two never overlap.
+/// The point-in-time view. The same thread writes the store and reads slices, so the two never
+/// overlap.
 #[derive(Debug)]
 pub struct Frozen {
     store: Arc<dyn Store>,
     /// The key at which reading continues; `None` after the last row.
     cursor: Option<Vec<u8>>,
-    /// The original values of changed rows that have not been read yet. `None` means that the row did not exist.
+    /// The original values of changed rows that have not been read yet. `None` means that the row
+    /// did not exist.
     kept: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     kept_bytes: usize,
     /// Whether old values were lost, because reading a slice or saving a row failed.
@@ -42,7 +48,13 @@ pub struct Frozen {
 impl Frozen {
     /// Freezes the store's current rows.
     pub fn new(store: Arc<dyn Store>) -> Frozen {
-        Frozen { store, cursor: Some(Vec::new()), kept: BTreeMap::new(), kept_bytes: 0, is_broken: false }
+        Frozen {
+            store,
+            cursor: Some(Vec::new()),
+            kept: BTreeMap::new(),
+            kept_bytes: 0,
+            is_broken: false,
+        }
     }
 
     /// The memory that the saved rows use, including the map's overhead.
@@ -50,7 +62,8 @@ impl Frozen {
         self.kept_bytes
     }
 
-    /// Saves the old values of these rows; call it before writing them. Keys may repeat and come in any order.
+    /// Saves the old values of these rows; call it before writing them. Keys may repeat and come in
+    /// any order.
     pub fn before_write<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) -> Result<(), Error> {
         let Some(cursor) = &self.cursor else { return Ok(()) };
         for key in keys {
@@ -64,7 +77,8 @@ impl Frozen {
         Ok(())
     }
 
-    /// Returns the next batch of rows in key order, which may be empty; `None` after the last batch. After an error the view is unusable.
+    /// Returns the next batch of rows in key order, which may be empty; `None` after the last
+    /// batch. After an error the view is unusable.
     pub fn next_slice(&mut self, max: SliceMax) -> Result<Option<Vec<Row>>, Error> {
         if self.is_broken {
             return Err(Error::Io("an earlier row or slice could not be read".to_owned()));
@@ -75,7 +89,9 @@ impl Frozen {
         let mut next = None;
         let scanned = store.scan(&start, None, &mut |key, value| {
             // First add the deleted rows that sort before this key.
-            next = self.take_kept(&mut slice, Some(key)).or_else(|| slice.is_full().then(|| key.to_vec()));
+            next = self
+                .take_kept(&mut slice, Some(key))
+                .or_else(|| slice.is_full().then(|| key.to_vec()));
             if next.is_some() {
                 return false;
             }
@@ -91,7 +107,8 @@ impl Frozen {
         Ok(Some(slice.rows))
     }
 
-    /// Moves the saved rows with keys below `end` into the slice. If the slice fills up, returns the key at which to continue.
+    /// Moves the saved rows with keys below `end` into the slice. If the slice fills up, returns
+    /// the key at which to continue.
     fn take_kept(&mut self, slice: &mut Slice, end: Option<&[u8]>) -> Option<Vec<u8>> {
         while let Some(first) = self.kept.first_entry()
             && end.is_none_or(|end| first.key().as_slice() < end)
@@ -129,7 +146,8 @@ struct Slice {
 }
 
 impl Slice {
-    /// Whether this batch has reached a limit. At least one row always fits, so that reading makes progress.
+    /// Whether this batch has reached a limit. At least one row always fits, so that reading makes
+    /// progress.
     fn is_full(&self) -> bool {
         self.looked_at > 0 && (self.looked_at >= self.max.rows || self.bytes >= self.max.bytes)
     }

@@ -1,7 +1,7 @@
 //! Pages: neighbouring rows that sled stores as one value, under the key of the first row.
 //!
-//! sled's time and memory grow with the number of its values, and a task that ran has three or four small rows. In a page,
-//! each row is stored as its difference from the one before.
+//! sled's time and memory grow with the number of its values, and a task that ran has three or four
+//! small rows. In a page, each row is stored as its difference from the one before.
 //!
 //! ```text
 //! one row        crc32c ++ value                      (releases up to 430dd06 wrote only these)
@@ -14,7 +14,8 @@ use crate::state::keys::HEAD_BYTES;
 use crate::state::packing::{Text, put_text, take_text};
 
 pub const CRC_SIZE: usize = 4;
-/// Maximum bytes of keys and values in a page of several rows. A read unpacks half of a page on average, and a write the whole page.
+/// Maximum bytes of keys and values in a page of several rows. A read unpacks half of a page on
+/// average, and a write the whole page.
 const PAGE_BYTES_MAX: usize = 8 * 1024;
 /// Smaller rows count as this size, to limit the number of rows per page.
 const ROW_BYTES_MIN: usize = 64;
@@ -32,7 +33,8 @@ pub struct Page<'a> {
 pub struct Malformed;
 
 impl<'a> Page<'a> {
-    /// Verifies a stored page; `None` if its checksum is wrong. `sled_key` is one byte followed by the key of the first row.
+    /// Verifies a stored page; `None` if its checksum is wrong. `sled_key` is one byte followed by
+    /// the key of the first row.
     pub fn open(sled_key: &'a [u8], stored: &'a [u8]) -> Option<Page<'a>> {
         let (crc, body) = stored.split_first_chunk::<CRC_SIZE>()?;
         let crc = u32::from_le_bytes(*crc);
@@ -42,7 +44,8 @@ impl<'a> Page<'a> {
         (is_packed || crc == expected).then_some(Page { crc, first_key, body, is_packed })
     }
 
-    /// Calls `each` for the rows in order until it returns false. Returns whether the walk reached the end.
+    /// Calls `each` for the rows in order until it returns false. Returns whether the walk reached
+    /// the end.
     pub fn walk(&self, mut each: impl FnMut(&[u8], &[u8]) -> bool) -> Result<bool, Malformed> {
         if !self.is_packed {
             return Ok(each(self.first_key, self.body));
@@ -85,12 +88,15 @@ pub fn encode(sled_key: &[u8], rows: &[Row]) -> (u32, Vec<u8>) {
     (crc, stored)
 }
 
-/// Divides ordered rows into pages. Each table begins a new page, so that a row which changes often rewrites no other table.
+/// Divides ordered rows into pages. Each table begins a new page, so that a row which changes often
+/// rewrites no other table.
 pub fn cut(rows: &[Row]) -> impl Iterator<Item = &[Row]> {
-    rows.chunk_by(|(one, _), (next, _)| one.get(..HEAD_BYTES) == next.get(..HEAD_BYTES)).flat_map(cut_evenly)
+    rows.chunk_by(|(one, _), (next, _)| one.get(..HEAD_BYTES) == next.get(..HEAD_BYTES))
+        .flat_map(cut_evenly)
 }
 
-/// Splits rows into pages of equal size, so that each page has room to grow. A full page would split again at the next insert.
+/// Splits rows into pages of equal size, so that each page has room to grow. A full page would
+/// split again at the next insert.
 fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     let size = |(key, value): &Row| (key.len() + value.len()).max(ROW_BYTES_MIN);
     let total: usize = rows.iter().map(size).sum();
@@ -108,9 +114,14 @@ fn cut_evenly(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     })
 }
 
-/// Applies `changes`, which must be sorted by key, to a page. Returns the resulting rows in key order.
-pub fn merge(page: Option<&Page>, changes: &[(&[u8], Option<&[u8]>)]) -> Result<Vec<Row>, Malformed> {
-    let put = |(key, value): &(&[u8], Option<&[u8]>)| value.map(|value| (key.to_vec(), value.to_vec()));
+/// Applies `changes`, which must be sorted by key, to a page. Returns the resulting rows in key
+/// order.
+pub fn merge(
+    page: Option<&Page>,
+    changes: &[(&[u8], Option<&[u8]>)],
+) -> Result<Vec<Row>, Malformed> {
+    let put =
+        |(key, value): &(&[u8], Option<&[u8]>)| value.map(|value| (key.to_vec(), value.to_vec()));
     let mut rows = Vec::new();
     let mut changes = changes.iter().peekable();
     if let Some(page) = page {
@@ -118,7 +129,9 @@ pub fn merge(page: Option<&Page>, changes: &[(&[u8], Option<&[u8]>)]) -> Result<
             while let Some(change) = changes.next_if(|(changed, _)| *changed < key) {
                 rows.extend(put(change));
             }
-            rows.extend(put(changes.next_if(|(changed, _)| *changed == key).unwrap_or(&(key, Some(value)))));
+            rows.extend(put(changes
+                .next_if(|(changed, _)| *changed == key)
+                .unwrap_or(&(key, Some(value)))));
             true
         })?;
     }

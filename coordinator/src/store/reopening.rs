@@ -1,7 +1,8 @@
 //! A [`Store`] that avoids writes while its disk is full, and is reopened if a write fails anyway.
 //!
-//! After a failed write, sled refuses all writes and fails many reads, and reopening may lose unflushed rows. So nothing is written without
-//! room, and the rows since the last flush are kept here, to be written once more. Until there is room every write and flush answers
+//! After a failed write, sled refuses all writes and fails many reads, and reopening may lose
+//! unflushed rows. So nothing is written without room, and the rows since the last flush are kept
+//! here, to be written once more. Until there is room every write and flush answers
 //! [`Error::Full`]; the next call after that reopens the store.
 
 use super::behind::Rows;
@@ -38,8 +39,8 @@ impl UnflushedRows {
     }
 }
 
-/// A store that reopens its inner store after a write failed on a full disk. Locks are taken in the order of the fields; readers take only
-/// the last lock.
+/// A store that reopens its inner store after a write failed on a full disk. Locks are taken in the
+/// order of the fields; readers take only the last lock.
 pub struct ReopeningStore {
     open: Open,
     has_room: HasRoom,
@@ -59,10 +60,17 @@ impl fmt::Debug for ReopeningStore {
 impl ReopeningStore {
     pub fn new(open: Open, has_room: HasRoom) -> Result<ReopeningStore, Error> {
         let inner = RwLock::new(Some(open()?));
-        Ok(ReopeningStore { open, has_room, flush: Mutex::default(), kept: Mutex::default(), inner })
+        Ok(ReopeningStore {
+            open,
+            has_room,
+            flush: Mutex::default(),
+            kept: Mutex::default(),
+            inner,
+        })
     }
 
-    /// Calls `call` with the inner store. A waiting writer must not block this read lock, because a scan's callback may read other rows.
+    /// Calls `call` with the inner store. A waiting writer must not block this read lock, because a
+    /// scan's callback may read other rows.
     fn with<T>(&self, call: impl FnOnce(&dyn Store) -> Result<T, Error>) -> Result<T, Error> {
         match &*self.inner.read_recursive() {
             Some(store) => call(&**store),
@@ -137,7 +145,8 @@ impl Store for ReopeningStore {
             Ok(()) => kept.flushing.clear(),
             Err(error) => {
                 kept.take_back();
-                // After a full disk, mark the store as broken, unless a concurrent writer has already reopened it.
+                // After a full disk, mark the store as broken, unless a concurrent writer has
+                // already reopened it.
                 kept.is_broken |= matches!(error, Error::Full(_)) && kept.reopened == reopened;
             }
         }

@@ -1,4 +1,5 @@
-//! All rows of a store as an iterator, read in batches, so that millions of rows are never in memory at once.
+//! All rows of a store as an iterator, read in batches, so that millions of rows are never in
+//! memory at once.
 
 use super::{Error, Store};
 
@@ -9,7 +10,8 @@ const SLICE_BYTES: usize = 1024 * 1024;
 
 type Row = (Vec<u8>, Vec<u8>);
 
-/// Every row in key order. Ends after the first error. Concurrent writes can make the result inconsistent.
+/// Every row in key order. Ends after the first error. Concurrent writes can make the result
+/// inconsistent.
 pub fn rows(store: &dyn Store) -> Rows<'_> {
     Rows { store, next: Some(Vec::new()), slice: Vec::new().into_iter() }
 }

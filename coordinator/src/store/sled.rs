@@ -1,12 +1,14 @@
 //! [`Store`] on sled 0.34, with its own integrity checks (`docs/development/dependencies.md`).
 //!
-//! sled survives a killed process, but not power loss, and reacts to damage by panicking or by silently losing rows. The rows can always be
-//! rebuilt from snapshot and log, so any sign of damage becomes [`Error::Damaged`] and the caller moves the folder aside:
+//! sled survives a killed process, but not power loss, and reacts to damage by panicking or by
+//! silently losing rows. The rows can always be rebuilt from snapshot and log, so any sign of
+//! damage becomes [`Error::Damaged`] and the caller moves the folder aside:
 //!
 //! * every call into sled runs under `catch_unwind`;
 //! * each [page](super::page) of rows has a CRC-32C, checked on every read;
-//! * one more value holds how many pages there are and the sum of their checksums, changed in the same batch as the
-//!   pages, so that a page that vanished is noticed when the store is opened and walked.
+//! * one more value holds how many pages there are and the sum of their checksums, changed in the
+//!   same batch as the pages, so that a page that vanished is noticed when the store is opened and
+//!   walked.
 //!
 //! Layout of the one tree: `[0]` → the totals, `[1] ++ key of its first row` → a page.
 
@@ -27,13 +29,16 @@ const TOTALS_KEY: &[u8] = &[0];
 const PAGE_PREFIX: u8 = 1;
 /// The number of pages that a scan reads from sled at a time.
 const SCAN_PAGES: usize = 16;
-/// The size of the totals record: version, page count, sum of checksums, and a CRC-32C of these fields.
+/// The size of the totals record: version, page count, sum of checksums, and a CRC-32C of these
+/// fields.
 const TOTALS_SIZE: usize = 1 + 8 + 8 + CRC_SIZE;
 const TOTALS_VERSION: u8 = 1;
-/// A long scan makes one extra access to sled per this many bytes, to trigger cache eviction; see [`SledStore::let_evict`].
+/// A long scan makes one extra access to sled per this many bytes, to trigger cache eviction; see
+/// [`SledStore::let_evict`].
 const BYTES_PER_ACCESS: usize = 2_048;
 
-/// Maximum number of attempts to open a locked folder. sled's background threads keep a closed folder locked until they finish.
+/// Maximum number of attempts to open a locked folder. sled's background threads keep a closed
+/// folder locked until they finish.
 const LOCK_TRIES: u32 = 150;
 /// Pause between two attempts to open a locked folder.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
@@ -165,8 +170,9 @@ impl SledStore {
         Ok(found)
     }
 
-    /// Triggers eviction, so that sled's cache stays near its limit during a long scan. sled evicts from each of its 256 cache shards only
-    /// after 64 accesses. A scan makes about one access per tree node, which would leave hundreds of megabytes in memory.
+    /// Triggers eviction, so that sled's cache stays near its limit during a long scan. sled evicts
+    /// from each of its 256 cache shards only after 64 accesses. A scan makes about one access per
+    /// tree node, which would leave hundreds of megabytes in memory.
     fn let_evict(&self, stored: &Stored) -> Result<(), Error> {
         for _ in 0..stored.bytes.len().div_ceil(BYTES_PER_ACCESS) {
             guard(|| self.db.contains_key(&stored.key))?;
@@ -194,8 +200,9 @@ impl SledStore {
         totals: &mut Totals,
     ) -> Result<(), Error> {
         let page = old.map(Stored::open).transpose()?;
-        let rows = page::merge(page.as_ref(), changes)
-            .map_err(|Malformed| Error::Damaged("a page that is to be changed is malformed".to_owned()))?;
+        let rows = page::merge(page.as_ref(), changes).map_err(|Malformed| {
+            Error::Damaged("a page that is to be changed is malformed".to_owned())
+        })?;
         let mut outdated = old;
         for rows in page::cut(&rows) {
             let key = sled_key(&rows[0].0);
@@ -267,7 +274,8 @@ impl Store for SledStore {
         while let Some((first, _)) = rest.first() {
             let next = self.pages_after(first, 1)?.pop();
             let is_before_next = |key: &[u8]| next.as_ref().is_none_or(|next| key < &next.key[1..]);
-            let (here, later) = rest.split_at(rest.partition_point(|(key, _)| is_before_next(key)).max(1));
+            let (here, later) =
+                rest.split_at(rest.partition_point(|(key, _)| is_before_next(key)).max(1));
             SledStore::rewrite(self.page_of(first)?.as_ref(), here, &mut pages, &mut after)?;
             rest = later;
         }
@@ -295,7 +303,8 @@ pub(super) fn open_unlocked(config: &::sled::Config) -> Result<::sled::Db, ::sle
     config.open()
 }
 
-/// Whether the error means that the folder is locked. Checks the message, because sled reports the OS error only as text.
+/// Whether the error means that the folder is locked. Checks the message, because sled reports the
+/// OS error only as text.
 fn is_locked(error: &std::io::Error) -> bool {
     error.to_string().starts_with("could not acquire lock")
 }
@@ -308,7 +317,9 @@ fn sled_key(key: &[u8]) -> Vec<u8> {
 fn guard<T>(call: impl FnOnce() -> Result<T, ::sled::Error>) -> Result<T, Error> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(::sled::Error::Io(error))) if is_damage(&error) => Err(Error::Damaged(error.to_string())),
+        Ok(Err(::sled::Error::Io(error))) if is_damage(&error) => {
+            Err(Error::Damaged(error.to_string()))
+        }
         Ok(Err(::sled::Error::Io(error))) if is_full(&error) => Err(Error::Full(error.to_string())),
         Ok(Err(::sled::Error::Io(error))) => Err(Error::Io(error.to_string())),
         Ok(Err(error)) => Err(Error::Damaged(error.to_string())),

@@ -1,7 +1,7 @@
 //! A [`Store`] that delegates to a replaceable inner store.
 //!
-//! Installing a snapshot fills a fresh store. Users of the state keep their handle to this wrapper, and see the new rows after
-//! [`SwitchStore::set`].
+//! Installing a snapshot fills a fresh store. Users of the state keep their handle to this wrapper,
+//! and see the new rows after [`SwitchStore::set`].
 
 use super::{Error, Store, Write};
 use parking_lot::RwLock;

@@ -20,7 +20,11 @@ fn scan(store: &dyn Store, start: &str, end: Option<&str>) -> String {
     let mut found = Vec::new();
     store
         .scan(start.as_bytes(), end.map(str::as_bytes), &mut |key, value| {
-            found.push(format!("{}={}", String::from_utf8_lossy(key), String::from_utf8_lossy(value)));
+            found.push(format!(
+                "{}={}",
+                String::from_utf8_lossy(key),
+                String::from_utf8_lossy(value)
+            ));
             true
         })
         .unwrap();
@@ -121,7 +125,8 @@ fn a_store_that_fails_behind_is_told_of() {
     assert_eq!(behind.backlog(), 0);
 }
 
-/// Imitates sled on a small disk: once the disk is full, the store fails for good and loses its unflushed rows.
+/// Imitates sled on a small disk: once the disk is full, the store fails for good and loses its
+/// unflushed rows.
 #[derive(Debug, Default)]
 struct SmallDisk {
     durable: parking_lot::Mutex<Vec<Row>>,
@@ -140,7 +145,8 @@ struct OnSmallDisk {
 
 impl OnSmallDisk {
     fn check(&self) -> Result<(), Error> {
-        let failed = self.disk.is_full.load(Ordering::SeqCst) || self.has_failed.load(Ordering::SeqCst);
+        let failed =
+            self.disk.is_full.load(Ordering::SeqCst) || self.has_failed.load(Ordering::SeqCst);
         self.has_failed.store(failed, Ordering::SeqCst);
         if failed { Err(Error::Full("no space left".to_owned())) } else { Ok(()) }
     }
@@ -178,13 +184,20 @@ fn reopening(disk: &Arc<SmallDisk>) -> ReopeningStore {
     let open = move || -> Result<Arc<dyn Store>, Error> {
         opens.opened.fetch_add(1, Ordering::SeqCst);
         let rows = MemoryStore::new();
-        let durable: Vec<Write> =
-            opens.durable.lock().iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        let durable: Vec<Write> = opens
+            .durable
+            .lock()
+            .iter()
+            .map(|(key, value)| (key.clone(), Some(value.clone())))
+            .collect();
         rows.write(&durable)?;
         Ok(Arc::new(OnSmallDisk { disk: opens.clone(), rows, has_failed: AtomicBool::new(false) }))
     };
-    ReopeningStore::new(Box::new(open), Box::new(move || !has_room.looks_full.load(Ordering::SeqCst)))
-        .unwrap()
+    ReopeningStore::new(
+        Box::new(open),
+        Box::new(move || !has_room.looks_full.load(Ordering::SeqCst)),
+    )
+    .unwrap()
 }
 
 #[test]
@@ -196,12 +209,17 @@ fn a_store_that_was_full_is_opened_anew_with_all_it_took() {
         store.flush().unwrap();
         store.write(&[put("b", "2"), delete("c")]).unwrap();
         disk.is_full.store(true, Ordering::SeqCst);
-        let found = if flush_finds_it { store.flush() } else { store.write(&[put("d", "refused")]) };
+        let found =
+            if flush_finds_it { store.flush() } else { store.write(&[put("d", "refused")]) };
         assert!(matches!(found, Err(Error::Full(_))), "{found:?}");
         disk.looks_full.store(true, Ordering::SeqCst);
         assert!(matches!(store.write(&[put("d", "refused")]), Err(Error::Full(_))));
         assert_eq!(scan(&store, "", None), "a=1 b=2", "what was there is read");
-        assert_eq!(disk.opened.load(Ordering::SeqCst), 1, "it is left alone while there is no room");
+        assert_eq!(
+            disk.opened.load(Ordering::SeqCst),
+            1,
+            "it is left alone while there is no room"
+        );
         disk.is_full.store(false, Ordering::SeqCst);
         disk.looks_full.store(false, Ordering::SeqCst);
         store.write(&[put("e", "3")]).unwrap();
@@ -327,11 +345,15 @@ fn readers_never_see_half_a_batch_of_one_key_and_do_not_disturb_the_writer() {
             for _ in 0..3 {
                 scope.spawn(|| {
                     let read = |key: &[u8]| -> u64 {
-                        String::from_utf8(store.get(key).unwrap().unwrap()).unwrap().parse().unwrap()
+                        String::from_utf8(store.get(key).unwrap().unwrap())
+                            .unwrap()
+                            .parse()
+                            .unwrap()
                     };
                     let mut before = 0;
                     while !stop.load(Ordering::Relaxed) {
-                        // `a` and `b` are written atomically, so `b`, which is read second, can never be older than `a`.
+                        // `a` and `b` are written atomically, so `b`, which is read second, can
+                        // never be older than `a`.
                         let a = read(b"a");
                         let b = read(b"b");
                         assert!(b >= a && a >= before, "a {a} b {b} before {before}");
@@ -355,8 +377,9 @@ fn sled_keeps_its_rows_over_a_reopen() {
     for round in 0..4_u32 {
         let store = SledStore::open(&path, CACHE_BYTES).unwrap();
         assert_eq!(rows(&store).count(), round as usize * 2);
-        let fresh: Vec<Write> =
-            (0..3).map(|n| (vec![round as u8, n], Some(format!("{round} {n}").into_bytes()))).collect();
+        let fresh: Vec<Write> = (0..3)
+            .map(|n| (vec![round as u8, n], Some(format!("{round} {n}").into_bytes())))
+            .collect();
         store.write(&fresh).unwrap();
         store.write(&[(vec![round as u8, 1], None)]).unwrap();
         store.flush().unwrap();
@@ -372,7 +395,9 @@ fn a_folder_closed_a_moment_ago_is_waited_for() {
     held.flush().unwrap();
     let (opening, opened) = std::sync::mpsc::sync_channel(1);
     std::thread::scope(|scope| {
-        scope.spawn(|| opening.send(scan(&SledStore::open(&path, CACHE_BYTES).unwrap(), "", None)).unwrap());
+        scope.spawn(|| {
+            opening.send(scan(&SledStore::open(&path, CACHE_BYTES).unwrap(), "", None)).unwrap()
+        });
         // The open blocks while the folder is locked.
         assert!(opened.recv_timeout(std::time::Duration::from_millis(100)).is_err());
         drop(held);
@@ -427,7 +452,8 @@ fn damage_is_reported_or_harmless_but_never_changes_what_is_read() {
                 match found {
                     Err(_) => affected += 1,
                     Ok(rows) => {
-                        // sled may fall back to an older state, which replaying the log repairs. But that state must be consistent.
+                        // sled may fall back to an older state, which replaying the log repairs.
+                        // But that state must be consistent.
                         let counter = rows.iter().find(|(key, _)| key == b"counter");
                         let counter = counter.map_or(0, |(_, value)| {
                             String::from_utf8(value.clone()).unwrap().parse::<usize>().unwrap() + 2
@@ -464,7 +490,9 @@ fn rows_with_a_prefix_are_skipped() {
     let store = MemoryStore::new();
     let key = |table: u8, n: u32| [&[7, table], &n.to_be_bytes()[..]].concat();
     for (table, count) in [(1, 3), (2, 3_000), (3, 1), (255, 3_000)] {
-        store.write(&(0..count).map(|n| (key(table, n), Some(Vec::new()))).collect::<Vec<_>>()).unwrap();
+        store
+            .write(&(0..count).map(|n| (key(table, n), Some(Vec::new()))).collect::<Vec<_>>())
+            .unwrap();
     }
     store.write(&[(vec![8], Some(Vec::new()))]).unwrap();
     let mut rows = rows(&store);
@@ -505,10 +533,13 @@ fn pages_hold_what_a_map_holds_whatever_is_written_over_the_rows_of_a_release() 
             (0..length).map(|at| if at % 9 == 0 { dice.random() } else { 1 }).collect::<Vec<u8>>()
         };
         let folder = tempfile::tempdir().unwrap();
-        let old: Vec<Row> = (0..seed * 40).map(|n| (numbered(1, n * 3), value(&mut dice))).collect();
+        let old: Vec<Row> =
+            (0..seed * 40).map(|n| (numbered(1, n * 3), value(&mut dice))).collect();
         write_as_released(folder.path(), &old);
         let model = MemoryStore::new();
-        model.write(&old.into_iter().map(|(key, value)| (key, Some(value))).collect::<Vec<_>>()).unwrap();
+        model
+            .write(&old.into_iter().map(|(key, value)| (key, Some(value))).collect::<Vec<_>>())
+            .unwrap();
         let store = SledStore::open(folder.path(), CACHE_BYTES).unwrap();
         for _ in 0..60 {
             let mut batch = Vec::new();
@@ -541,7 +572,10 @@ fn pages_hold_what_a_map_holds_whatever_is_written_over_the_rows_of_a_release() 
         store.flush().unwrap();
         drop(store);
         let store = SledStore::open(folder.path(), CACHE_BYTES).unwrap();
-        assert!(rows(&store).map(Result::unwrap).eq(rows(&model).map(Result::unwrap)), "seed {seed}");
+        assert!(
+            rows(&store).map(Result::unwrap).eq(rows(&model).map(Result::unwrap)),
+            "seed {seed}"
+        );
     }
 }
 
@@ -570,7 +604,8 @@ fn a_scan_misses_no_row_that_moves_to_another_page() {
     let mut visit = |key: &[u8], value: &[u8]| {
         if value[0] == 1 {
             staying.push(key.to_vec());
-            // Insert and delete rows during the scan, so that pages split and their first keys change.
+            // Insert and delete rows during the scan, so that pages split and their first keys
+            // change.
             match staying.len() % 1_000 {
                 100 => store.write(&every(0, Some(vec![2; 80]))).unwrap(),
                 900 => store.write(&every(0, None)).unwrap(),

@@ -5,7 +5,8 @@ use lote_types::model::pool::WHOLE_MACHINE;
 use lote_types::typed::shell;
 use serde_json::{Value, json};
 
-/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always run the host's own system.
+/// Returns a placeholder VM configuration. The Azure Batch API requires an image, but nodes always
+/// run the host's own system.
 pub fn machine() -> Value {
     json!({
         "imageReference": {

@@ -1,4 +1,5 @@
-//! The error codes of the Batch API and of Lote's own routes, each with its HTTP status and message.
+//! The error codes of the Batch API and of Lote's own routes, each with its HTTP status and
+//! message.
 
 macro_rules! codes {
     ($($code:ident $status:literal $sentence:literal)*) => {

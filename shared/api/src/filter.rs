@@ -5,19 +5,23 @@
 use crate::views::JobStatus;
 use serde::{Deserialize, Serialize};
 
-/// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a [`JobPage`](crate::views::JobPage).
+/// Lists jobs. Takes a `GET` with a [`JobQuery`] as JSON in the parameter `query`, and returns a
+/// [`JobPage`](crate::views::JobPage).
 pub const JOBS_PATH: &str = "/lote/queue/jobs";
 /// Cancels jobs. Takes a `POST` with a [`Cancellation`], and returns [`Cancelled`].
 pub const CANCEL_PATH: &str = "/lote/queue/cancel";
 
-/// Selects the jobs that match every field. An empty list matches all jobs; otherwise one of its entries must match.
+/// Selects the jobs that match every field. An empty list matches all jobs; otherwise one of its
+/// entries must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct JobFilter {
-    /// Job numbers. A job may match either `numbers` or `ids`. Entries that name no job are ignored. A task's number selects its array.
+    /// Job numbers. A job may match either `numbers` or `ids`. Entries that name no job are
+    /// ignored. A task's number selects its array.
     pub numbers: Vec<u64>,
     pub ids: Vec<String>,
-    /// Matches the job's owner. If the account itself owns the job, matches the user who called `sbatch`.
+    /// Matches the job's owner. If the account itself owns the job, matches the user who called
+    /// `sbatch`.
     pub users: Vec<String>,
     /// Whether every job that the account itself owns also matches `users`.
     pub with_unowned: bool,
@@ -41,7 +45,8 @@ pub struct JobQuery {
 impl JobQuery {
     /// Asks for these jobs with all of their tasks.
     pub fn numbers(numbers: impl IntoIterator<Item = u64>) -> JobQuery {
-        JobFilter { numbers: numbers.into_iter().collect(), ..JobFilter::default() }.with(TaskDetail::All)
+        JobFilter { numbers: numbers.into_iter().collect(), ..JobFilter::default() }
+            .with(TaskDetail::All)
     }
 }
 
@@ -65,11 +70,13 @@ pub enum TaskDetail {
     Usage,
 }
 
-/// The position at which a paged job listing continues. Every coordinator accepts it, together with the listing's original filter.
+/// The position at which a paged job listing continues. Every coordinator accepts it, together with
+/// the listing's original filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cursor {
-    /// The job index that is being scanned. A search scans one index for each name or user in the filter.
+    /// The job index that is being scanned. A search scans one index for each name or user in the
+    /// filter.
     pub index: usize,
     /// The job's end time: the first part of the job's key in the index.
     pub end: u64,

@@ -1,4 +1,5 @@
-//! Requests about the folder from which a job was submitted: which machines can access it, and which task results were copied into it.
+//! Requests about the folder from which a job was submitted: which machines can access it, and
+//! which task results were copied into it.
 
 use lote_types::model::{HostChoice, HostKey, Resources, TaskId, Timestamp};
 use lote_types::protocol::delivery::ResultDelay;
@@ -8,14 +9,15 @@ use lote_types::spec::JobDependency;
 use lote_types::spec::folder::{Awaited, Snapshot};
 use serde::{Deserialize, Serialize};
 
-/// Checks which hosts can access a folder. Takes a `POST` with a [`Look`] and an optional voucher (a worker's signed statement of who the
-/// caller is), and returns [`Sights`].
+/// Checks which hosts can access a folder. Takes a `POST` with a [`Look`] and an optional voucher
+/// (a worker's signed statement of who the caller is), and returns [`Sights`].
 pub const LOOK_PATH: &str = "/lote/folders/look";
-/// The query with which [`LOOK_PATH`] waits longer, and for all hosts. It is no member of [`Look`], because release 7732dae would refuse that.
+/// The query with which [`LOOK_PATH`] waits longer, and for all hosts. It is no member of [`Look`],
+/// because release 7732dae would refuse that.
 pub const PATIENT_QUERY: &str = "patient=true";
 
-/// The path that lists a job's [`Results`]. A `GET` passes the name of the last known result in the parameter `after`.
-/// A `DELETE` discards the results that have not reached the folder.
+/// The path that lists a job's [`Results`]. A `GET` passes the name of the last known result in the
+/// parameter `after`. A `DELETE` discards the results that have not reached the folder.
 pub fn results_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder")
 }
@@ -25,13 +27,14 @@ pub fn deleted_results_path(job: &str) -> String {
     format!("/lote/deleted-jobs/{job}/folder")
 }
 
-/// The path of one result, selected by the parameter `name`. `GET` returns the archive of the task's changed files, and `POST` records its
-/// [`Delivery`].
+/// The path of one result, selected by the parameter `name`. `GET` returns the archive of the
+/// task's changed files, and `POST` records its [`Delivery`].
 pub fn result_path(job: &str) -> String {
     format!("/lote/jobs/{job}/folder/result")
 }
 
-/// Asks a new job's candidate hosts whether they see the marker file that the client has put into the job's folder.
+/// Asks a new job's candidate hosts whether they see the marker file that the client has put into
+/// the job's folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Look {
@@ -58,7 +61,8 @@ pub struct Sights {
     pub now: Timestamp,
     /// False for a coordinator of release 7732dae, which would ignore [`Snapshot::sync`].
     pub knows_sync: bool,
-    /// The worker that will copy the results into the submitter's folder, for [`Snapshot::courier`].
+    /// The worker that will copy the results into the submitter's folder, for
+    /// [`Snapshot::courier`].
     pub courier: Option<HostKey>,
     /// Whether there is no `courier` because a worker of the submitting machine did not answer.
     pub is_courier_silent: bool,
@@ -97,12 +101,14 @@ pub struct HostSize {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Results {
-    /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in that folder.
+    /// The copy of the submitter's folder in which the job runs; `None` if the job runs directly in
+    /// that folder.
     pub snapshot: Option<Snapshot>,
-    /// Whether results are still in transit: a worker is copying them into the submitter's folder, or an ended task is uploading its result
-    /// to the cluster. If so, `results` is empty.
+    /// Whether results are still in transit: a worker is copying them into the submitter's folder,
+    /// or an ended task is uploading its result to the cluster. If so, `results` is empty.
     pub is_busy: bool,
-    /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its own results.
+    /// The ids of the job's first run and its retries, if one of them has a snapshot. Each has its
+    /// own results.
     pub runs: Vec<String>,
     pub results: Vec<TaskResult>,
     pub has_more: bool,

@@ -11,7 +11,8 @@ const MESSAGE_MAX: usize = 1024 * 1024;
 pub struct Fragments(Option<(BytesMut, bool)>);
 
 impl Fragments {
-    /// Returns a frame as it is, or the whole message after its last fragment. A wrong or oversized fragment becomes a `Close`.
+    /// Returns a frame as it is, or the whole message after its last fragment. A wrong or oversized
+    /// fragment becomes a `Close`.
     pub fn join(&mut self, frame: Frame) -> Option<Frame> {
         let Frame::Continuation(item) = frame else { return Some(frame) };
         let is_last = matches!(item, Item::Last(_));

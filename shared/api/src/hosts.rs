@@ -45,7 +45,8 @@ pub enum RebootPhase {
     Issued,
     /// The machine has not returned in time.
     Overdue,
-    /// The reboot waits until the worker is idle and connected. A phase of a later build is also read as this variant.
+    /// The reboot waits until the worker is idle and connected. A phase of a later build is also
+    /// read as this variant.
     #[serde(other)]
     Requested,
 }

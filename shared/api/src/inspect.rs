@@ -24,10 +24,12 @@ pub struct JobDetails {
     pub waiting: Vec<WaitingTasks>,
     /// The unfinished jobs that this job waits for.
     pub awaits: Vec<String>,
-    /// The job's start conditions. `None` if the coordinator runs an earlier release, or sends conditions that this build does not know.
+    /// The job's start conditions. `None` if the coordinator runs an earlier release, or sends
+    /// conditions that this build does not know.
     #[serde(deserialize_with = "if_known")]
     pub start: Option<StartConditions>,
-    /// The ended jobs that caused this job to be skipped, because they did not meet its dependencies.
+    /// The ended jobs that caused this job to be skipped, because they did not meet its
+    /// dependencies.
     pub skipped_by: Option<Vec<JobSummary>>,
     pub with_retries: Option<JobSummary>,
     /// A sentence about the job's place in the fair-share order.
@@ -111,6 +113,8 @@ pub struct HeldInput {
 }
 
 /// Deserialises a value, or returns `None` if only a later build can parse it.
-fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
+fn if_known<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
     Ok(T::deserialize(Value::deserialize(from)?).ok())
 }

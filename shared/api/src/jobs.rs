@@ -42,7 +42,8 @@ pub struct JobSummary {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub results_wait: bool,
     pub pool: String,
-    /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early release.
+    /// The job's task counts; `None` if the CLI could not fetch them from a coordinator of an early
+    /// release.
     #[serde(flatten)]
     pub counts: Option<TaskCounts>,
     pub created: Option<String>,
@@ -57,7 +58,11 @@ pub struct JobSummary {
 impl JobSummary {
     /// Like [`JobSummary::word`], but a job whose results are held up does not look simply done.
     pub fn words(&self) -> String {
-        if self.results_wait { format!("{}, results wait", self.word()) } else { self.word().to_owned() }
+        if self.results_wait {
+            format!("{}, results wait", self.word())
+        } else {
+            self.word().to_owned()
+        }
     }
 
     /// The job's status as text output names it.
@@ -84,8 +89,8 @@ pub struct TaskCounts {
 pub struct QueuePosition {
     /// Position in the queue; 1 means that this job gets the next free slot.
     pub place: u64,
-    /// The estimated wait. For a job that requests resources, it is known only while machines are reserved for the job. For other jobs, it
-    /// is known once a task has ended.
+    /// The estimated wait. For a job that requests resources, it is known only while machines are
+    /// reserved for the job. For other jobs, it is known once a task has ended.
     #[serde(rename = "startsInMs")]
     pub in_ms: Option<u64>,
 }
@@ -145,7 +150,8 @@ pub struct OutdatedJobs {
 /// Maximum number of jobs in one response.
 pub const SHOWN_MAX: usize = 10_000;
 
-/// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except `ended` through the Azure Batch API.
+/// The inputs for a job's one-word status (`JobStatus`). Clients can read all of them except
+/// `ended` through the Azure Batch API.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobStatusInputs<'a> {
     pub state: JobState,
@@ -164,11 +170,14 @@ impl JobStatusInputs<'_> {
         match (self.state, self.terminate_reason) {
             (JobState::Deleting, _) => JobStatus::Deleting,
             (JobState::Terminating, _) => JobStatus::Ending,
-            (JobState::Disabled | JobState::Disabling, _) if self.waits_for_jobs => JobStatus::Waiting,
+            (JobState::Disabled | JobState::Disabling, _) if self.waits_for_jobs => {
+                JobStatus::Waiting
+            }
             (JobState::Disabled | JobState::Disabling, _) => JobStatus::Disabled,
             (JobState::Completed, "JobDependencyFailed") => JobStatus::Skipped,
             (JobState::Completed, "MaxWallClockTimeExpiry") => JobStatus::TimedOut,
-            // Programs also terminate jobs that have nothing left to do; those jobs do not count as cancelled.
+            // Programs also terminate jobs that have nothing left to do; those jobs do not count as
+            // cancelled.
             (JobState::Completed, "UserTerminate") if self.active > 0 || self.ended > 0 => {
                 JobStatus::Cancelled
             }

@@ -40,13 +40,18 @@ pub enum Label {
 }
 
 impl Label {
-    /// Applies a change of size to a job's options and to its demand. Returns false for any other label.
+    /// Applies a change of size to a job's options and to its demand. Returns false for any other
+    /// label.
     pub fn resize(&self, order: &mut Order, demand: &mut Demand) -> bool {
         let nodes = order.nodes.max(1);
         let resources = &mut demand.resources;
         match *self {
-            Label::MemoryPerNode(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (Some(mib), None),
-            Label::MemoryPerCpu(mib) => (order.mem_per_node_mib, order.mem_per_cpu_mib) = (None, Some(mib)),
+            Label::MemoryPerNode(mib) => {
+                (order.mem_per_node_mib, order.mem_per_cpu_mib) = (Some(mib), None)
+            }
+            Label::MemoryPerCpu(mib) => {
+                (order.mem_per_node_mib, order.mem_per_cpu_mib) = (None, Some(mib))
+            }
             Label::CpusPerNode(cpus) => {
                 resources.cores = cpus.max(1);
                 order.cpus_per_task = order.cpus_per_task.map(|each| each.min(cpus));
@@ -73,7 +78,8 @@ impl Label {
             }
         }
 
-        let of_cores = order.mem_per_cpu_mib.map(|mib| mib.saturating_mul(resources.cores.max(1).into()));
+        let of_cores =
+            order.mem_per_cpu_mib.map(|mib| mib.saturating_mul(resources.cores.max(1).into()));
         resources.memory_mib = order.mem_per_node_mib.or(of_cores).unwrap_or(resources.memory_mib);
 
         // A job stays divisible only while its cores and GPUs follow from its ranks.

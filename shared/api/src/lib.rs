@@ -1,4 +1,5 @@
-//! What coordinators and their clients agree on: the requests and answers of Lote's own routes, error codes and credentials.
+//! What coordinators and their clients agree on: the requests and answers of Lote's own routes,
+//! error codes and credentials.
 
 pub mod accounts;
 pub mod applications;

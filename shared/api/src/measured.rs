@@ -20,10 +20,16 @@ impl MachineUse {
     pub fn lines(&self) -> Vec<String> {
         let machine = &self.machine;
         let Some(LiveUse { cpu_percent, memory_mib, gpus, .. }) = &self.used else {
-            return vec![format!("{machine}: not measured: {}", self.failure.as_deref().unwrap_or_default())];
+            return vec![format!(
+                "{machine}: not measured: {}",
+                self.failure.as_deref().unwrap_or_default()
+            )];
         };
-        let own =
-            format!("{machine}: {} cores, {} of memory", cores((*cpu_percent).into()), Mib(*memory_mib));
+        let own = format!(
+            "{machine}: {} cores, {} of memory",
+            cores((*cpu_percent).into()),
+            Mib(*memory_mib)
+        );
         let gpus = gpus.iter().map(|gpu| format!("{machine}, GPU {}: {}", gpu.name, of_gpu(gpu)));
         std::iter::once(own).chain(gpus).collect()
     }
@@ -31,7 +37,10 @@ impl MachineUse {
 
 fn of_gpu(gpu: &GpuUse) -> String {
     let parts = [
-        Some(gpu.load_percent.map_or_else(|| "load unknown".to_owned(), |load| format!("{load} % load"))),
+        Some(
+            gpu.load_percent
+                .map_or_else(|| "load unknown".to_owned(), |load| format!("{load} % load")),
+        ),
         gpu.used_mib.zip(gpu.all_mib).map(|(used, all)| format!("{} of {}", Mib(used), Mib(all))),
         gpu.idle_ms.map(|ms| format!("idle for {}", duration(ms))),
     ];
@@ -42,7 +51,8 @@ fn cores(percent: u64) -> String {
     format!("{:.1}", percent as f64 / 100.0)
 }
 
-/// The resource use of a job's ended tasks. Tasks shorter than a second, or in containers, are left out.
+/// The resource use of a job's ended tasks. Tasks shorter than a second, or in containers, are left
+/// out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobUse {
@@ -53,7 +63,8 @@ pub struct JobUse {
     pub measured: u64,
     /// The number of ended tasks whose measurements have not arrived yet.
     pub awaited: u64,
-    /// The total run time of the measured tasks. For a multi-node task only the first machine is counted.
+    /// The total run time of the measured tasks. For a multi-node task only the first machine is
+    /// counted.
     pub run_ms: u64,
     pub cpu_ms: u64,
     /// The memory of the largest process; `None` if all processes were too small to measure.
@@ -70,7 +81,11 @@ impl fmt::Display for JobUse {
         if !self.asked.is_nothing() {
             write!(f, "asked for {}; ", self.asked)?;
         }
-        write!(f, "used {} cores on average", cores(self.cpu_ms.saturating_mul(100) / self.run_ms.max(1)))?;
+        write!(
+            f,
+            "used {} cores on average",
+            cores(self.cpu_ms.saturating_mul(100) / self.run_ms.max(1))
+        )?;
         if let Some(mib) = self.peak_mib {
             write!(f, ", {} in the largest process", Mib(mib))?;
         }

@@ -1,4 +1,5 @@
-//! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC 3339 text.
+//! The members of a cluster, their join tokens, and the answers to changes of both. Times are RFC
+//! 3339 text.
 
 use crate::states::{MemberState, Reported, TokenState};
 use lote_types::model::{MachineFault, MachineLoad, MemberRole};
@@ -29,20 +30,23 @@ pub struct Member {
     pub needed_for_chunks: Option<u64>,
 }
 
-/// The facts about a member that every user may see. Addresses, ids and tokens belong in [`Member`].
+/// The facts about a member that every user may see. Addresses, ids and tokens belong in
+/// [`Member`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Machine {
     pub role: Reported<MemberRole>,
     pub name: String,
-    /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has not connected yet.
+    /// The member's state; `None` for a coordinator that is not leaving, and for a worker that has
+    /// not connected yet.
     pub state: Option<Reported<MemberState>>,
     /// The worker's share of the machine's cores.
     pub cores: Option<u32>,
     /// The machine's cores, memory and GPUs that tasks can request, as text for display.
     pub machine: Option<String>,
     pub free: Option<String>,
-    /// Whether a waiting job has reserved the machine, so that `free` is only for tasks that do not delay that job.
+    /// Whether a waiting job has reserved the machine, so that `free` is only for tasks that do not
+    /// delay that job.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_reserved: bool,
     /// Whether another worker offers the same `machine` and `free`.
@@ -52,8 +56,8 @@ pub struct Machine {
     pub labels: Option<Vec<String>>,
     pub drain: Option<Drain>,
     pub nodes: Option<usize>,
-    /// The capacity that the worker offers for nodes, as text. Begins with [`ANY_SIZE`] if the worker offers more cores to nodes than it
-    /// has.
+    /// The capacity that the worker offers for nodes, as text. Begins with [`ANY_SIZE`] if the
+    /// worker offers more cores to nodes than it has.
     pub room_for_nodes: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel_limits: Option<bool>,
@@ -189,7 +193,8 @@ pub struct MadeToken {
     pub expires: String,
 }
 
-/// The request that begins or ends a worker's maintenance. It omits unset fields, because older coordinators refuse them.
+/// The request that begins or ends a worker's maintenance. It omits unset fields, because older
+/// coordinators refuse them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Maintenance {
@@ -210,7 +215,8 @@ pub struct Maintained {
     pub busy_nodes: usize,
 }
 
-/// The answer of `DELETE /lote/members/{peer}`. One of `removed`, `draining` and `leaving` has the peer id.
+/// The answer of `DELETE /lote/members/{peer}`. One of `removed`, `draining` and `leaving` has the
+/// peer id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Removal {
@@ -225,7 +231,8 @@ pub struct Removal {
     pub nodes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaving: Option<String>,
-    /// The number of chunks for which a leaving coordinator is still needed. Null until they are counted; absent for other members.
+    /// The number of chunks for which a leaving coordinator is still needed. Null until they are
+    /// counted; absent for other members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needed_for_chunks: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -41,8 +41,12 @@ impl FromStr for GpuRequest {
         let (of_type, count) =
             text.rsplit_once(':').map_or((None, text), |(name, count)| (Some(name), count));
         match count.parse() {
-            Ok(count) if of_type != Some("") => Ok(GpuRequest { count, of_type: of_type.map(str::to_owned) }),
-            _ => Err(format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type")),
+            Ok(count) if of_type != Some("") => {
+                Ok(GpuRequest { count, of_type: of_type.map(str::to_owned) })
+            }
+            _ => {
+                Err(format!("`{text}` is no number of GPUs; write it like 2, or a100:2 for a type"))
+            }
         }
     }
 }
@@ -51,7 +55,8 @@ impl FromStr for GpuRequest {
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct NeedsChange {
     pub needs: TaskNeeds,
-    /// The tasks that get the time limit; `None` for all that have not ended. Resources belong to the whole job.
+    /// The tasks that get the time limit; `None` for all that have not ended. Resources belong to
+    /// the whole job.
     pub tasks: Option<Vec<String>>,
     /// Whether to accept a time limit that a running task has already passed, and that ends it.
     pub may_end_tasks: bool,

@@ -12,7 +12,8 @@ pub fn path(job: &str) -> String {
     format!("/lote/jobs/{job}/overview")
 }
 
-/// A job together with its retries. Only a caller who may read the job gets its command, folder and last error.
+/// A job together with its retries. Only a caller who may read the job gets its command, folder and
+/// last error.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JobOverview {
@@ -41,9 +42,11 @@ impl JobOverview {
         match self.machines.len() {
             0 => None,
             1..=MACHINES_NAMED => Some(self.machines.join(", ")),
-            count => {
-                Some(format!("{} +{}", self.machines[..MACHINES_NAMED].join(", "), count - MACHINES_NAMED))
-            }
+            count => Some(format!(
+                "{} +{}",
+                self.machines[..MACHINES_NAMED].join(", "),
+                count - MACHINES_NAMED
+            )),
         }
     }
 

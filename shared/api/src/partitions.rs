@@ -90,12 +90,16 @@ pub struct Outage {
 impl Partitions {
     /// The default partition.
     pub fn usual(&self) -> Option<&str> {
-        self.partitions.iter().find(|partition| partition.is_default).map(|partition| partition.pool.as_str())
+        self.partitions
+            .iter()
+            .find(|partition| partition.is_default)
+            .map(|partition| partition.pool.as_str())
     }
 
     /// The first of `names` that is an existing pool, or else the first name.
     pub fn named<'a>(&self, names: &'a [String]) -> Option<&'a str> {
-        let is_there = |name: &&String| self.partitions.iter().any(|partition| partition.pool == **name);
+        let is_there =
+            |name: &&String| self.partitions.iter().any(|partition| partition.pool == **name);
         names.iter().find(is_there).or(names.first()).map(String::as_str)
     }
 
@@ -124,7 +128,8 @@ impl Partitions {
 
 impl Host {
     pub fn is_among(&self, choice: &HostChoice) -> bool {
-        let mut capacity = HostCapacity { cores: 0, memory_mib: 0, disk_mib: 0, labels: Vec::new() };
+        let mut capacity =
+            HostCapacity { cores: 0, memory_mib: 0, disk_mib: 0, labels: Vec::new() };
         // The labels came from a host's capacity, so they are valid.
         self.labels.iter().for_each(|label| drop(capacity.say(label)));
         choice.admits(&self.host, &capacity)

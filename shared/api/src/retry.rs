@@ -11,20 +11,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Retry {
-    /// Repeats the job id from the path, so that the signature over the request (the voucher) covers the id.
+    /// Repeats the job id from the path, so that the signature over the request (the voucher)
+    /// covers the id.
     pub job: String,
     pub which: Which,
-    /// Limits the retry to the tasks that this run submitted. The value is an entry of [`Retried::parts`].
+    /// Limits the retry to the tasks that this run submitted. The value is an entry of
+    /// [`Retried::parts`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
-    /// Runs the tasks in a separate job with this id, whose results do not count for the original job.
+    /// Runs the tasks in a separate job with this id, whose results do not count for the original
+    /// job.
     pub id: Option<String>,
     /// Files that have changed since the first run.
     pub files: Option<NewFiles>,
     /// A new snapshot of the folder, for a job that runs in a snapshot.
     pub snapshot: Option<Snapshot>,
-    /// The caller's Unix user id, to decide whether the tasks belong to another person. Used only if no worker has signed the caller's
-    /// identity (no voucher).
+    /// The caller's Unix user id, to decide whether the tasks belong to another person. Used only
+    /// if no worker has signed the caller's identity (no voucher).
     pub user: Option<u32>,
     /// Whether to allow retrying another person's tasks, which then run as the caller.
     pub as_me: bool,
@@ -67,12 +70,14 @@ pub struct Retried {
     /// The job in which the tasks run.
     pub job: String,
     pub tasks: u64,
-    /// The runs of a resumed job that submitted these tasks. Each has its own options and files. Empty for other jobs.
+    /// The runs of a resumed job that submitted these tasks. Each has its own options and files.
+    /// Empty for other jobs.
     pub parts: Vec<String>,
-    /// Whether some of the tasks ran as their submitter's Unix user. The retry then needs a voucher: a worker's signed statement of who the
-    /// caller is.
+    /// Whether some of the tasks ran as their submitter's Unix user. The retry then needs a
+    /// voucher: a worker's signed statement of who the caller is.
     pub runs_as_person: bool,
-    /// Whether some tasks have their script or input embedded in their spec. The retry then uses the original text.
+    /// Whether some tasks have their script or input embedded in their spec. The retry then uses
+    /// the original text.
     pub has_text: bool,
     /// The jobs that were skipped because this job failed, and that wait for it again.
     pub waiting_again: Vec<String>,
@@ -86,8 +91,10 @@ impl Retried {
     pub fn notes(&self) -> Vec<String> {
         let waiting = Some(self.waiting_again.join(", ")).filter(|jobs| !jobs.is_empty());
         let waiting = waiting.map(|jobs| format!("these jobs were skipped and wait again: {jobs}"));
-        let skipped =
-            self.still_skipped.iter().map(|(job, why)| format!("the job {job} stays skipped. {why}"));
+        let skipped = self
+            .still_skipped
+            .iter()
+            .map(|(job, why)| format!("the job {job} stays skipped. {why}"));
         waiting.into_iter().chain(skipped).chain(self.warnings.clone()).collect()
     }
 }
@@ -98,7 +105,8 @@ impl Retried {
 pub struct Runs {
     /// The ids of the retries, the oldest first.
     pub retries: Vec<String>,
-    /// The run that represents the job: the latest unfinished run, or the latest run if all have ended.
+    /// The run that represents the job: the latest unfinished run, or the latest run if all have
+    /// ended.
     pub current: String,
     /// The state of the job as a whole, as the Azure Batch API names it.
     pub state: Reported<JobState>,

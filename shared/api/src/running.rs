@@ -3,13 +3,14 @@
 use lote_types::model::SignalTarget;
 use serde::{Deserialize, Serialize};
 
-/// The path for signalling a task. Takes a `POST` with a [`Signal`], and answers with [`Signalled`].
+/// The path for signalling a task. Takes a `POST` with a [`Signal`], and answers with
+/// [`Signalled`].
 pub fn signal_path(job: &str, task: &str) -> String {
     format!("/lote/jobs/{job}/tasks/{task}/signal")
 }
 
-/// The path of a WebSocket to a new process in the task. If the task runs as its submitter, the parameter `voucher` must hold a worker's
-/// signed statement that this user requested this path.
+/// The path of a WebSocket to a new process in the task. If the task runs as its submitter, the
+/// parameter `voucher` must hold a worker's signed statement that this user requested this path.
 pub fn guest_path(job: &str, task: &str) -> String {
     format!("/lote/jobs/{job}/tasks/{task}/guest")
 }
@@ -24,7 +25,8 @@ pub struct Signal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signalled {
-    /// Whether the signal was sent. False if the signal targeted `srun` steps and no such step is running.
+    /// Whether the signal was sent. False if the signal targeted `srun` steps and no such step is
+    /// running.
     pub is_sent: bool,
 }
 

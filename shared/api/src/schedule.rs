@@ -52,7 +52,10 @@ impl UnfitOption {
             (job.tasks != Tasks::One || job.continues || job.has_more, UnfitOption::SeveralTasks),
             (job.max_parallel.is_some(), UnfitOption::MaxParallel),
             (job.start.clone().for_spec().is_some(), UnfitOption::StartConditions),
-            (job.request.as_ref().is_some_and(|demand| demand.is_preemptible), UnfitOption::Preemptible),
+            (
+                job.request.as_ref().is_some_and(|demand| demand.is_preemptible),
+                UnfitOption::Preemptible,
+            ),
             (job.store.is_some(), UnfitOption::Store),
             (job.snapshot.is_some(), UnfitOption::Snapshot),
             (is_of_slurm || job.terminal.is_some() || job.dry_run, UnfitOption::OfOtherCommands),
@@ -73,12 +76,14 @@ impl std::fmt::Display for UnfitOption {
             UnfitOption::StartConditions => {
                 ("--after, --begin and --hold", "the schedule's own times start its jobs")
             }
-            UnfitOption::Preemptible => {
-                ("--preemptible", "its jobs are never preempted; a lower --priority lets others start first")
-            }
-            UnfitOption::Store => {
-                ("--store", "each job would replace the files of the one before; `lote job collect` has them")
-            }
+            UnfitOption::Preemptible => (
+                "--preemptible",
+                "its jobs are never preempted; a lower --priority lets others start first",
+            ),
+            UnfitOption::Store => (
+                "--store",
+                "each job would replace the files of the one before; `lote job collect` has them",
+            ),
             UnfitOption::Snapshot => {
                 ("--bring, --with and --sync", "its jobs take no snapshot; --folder sends files")
             }
@@ -86,9 +91,10 @@ impl std::fmt::Display for UnfitOption {
                 "--wait and --collect",
                 "`lote job cat` shows what the jobs write, and `lote job collect` has their files",
             ),
-            UnfitOption::OfOtherCommands => {
-                ("a terminal, a dry run and Slurm's options", "it takes the options of `lote job submit`")
-            }
+            UnfitOption::OfOtherCommands => (
+                "a terminal, a dry run and Slurm's options",
+                "it takes the options of `lote job submit`",
+            ),
         };
         write!(f, "{option} cannot be used with a schedule: {why}")
     }

@@ -1,4 +1,5 @@
-//! The limits on what commands read for a submission. They are here so that the manual's table of sizes can name them.
+//! The limits on what commands read for a submission. They are here so that the manual's table of
+//! sizes can name them.
 
 /// The tasks that `:::` lists make.
 pub const LIST_TASKS_MAX: usize = 1_000_000;
@@ -6,7 +7,8 @@ pub const LIST_TASKS_MAX: usize = 1_000_000;
 pub const SCRIPT_BYTES_MAX: u64 = 4 << 20;
 /// Standard input.
 pub const INPUT_BYTES_MAX: u64 = 256 << 20;
-/// A list of `--each` or `::::`, and any other regular text file. The limit allows ten million lines.
+/// A list of `--each` or `::::`, and any other regular text file. The limit allows ten million
+/// lines.
 pub const LIST_FILE_BYTES_MAX: u64 = 1 << 30;
 /// A pipe or a device in place of another text file, such as that of `--env-file`.
 pub const TEXT_FILE_BYTES_MAX: u64 = 16 << 20;

@@ -1,4 +1,5 @@
-//! States in answers. A later build may add states, so a client keeps a name that it does not know, and can still show it.
+//! States in answers. A later build may add states, so a client keeps a name that it does not know,
+//! and can still show it.
 
 use crate::views::JobStatus;
 use lote_types::model::{
@@ -161,7 +162,8 @@ impl AgentKind {
     }
 }
 
-/// Implements [`NamedState`] by the enum's `as_str`. The `match` fails to compile if the list lacks a variant.
+/// Implements [`NamedState`] by the enum's `as_str`. The `match` fails to compile if the list lacks
+/// a variant.
 macro_rules! named_states {
     ($($state:ident: $($variant:ident)*;)*) => {$(
         impl NamedState for $state {

@@ -46,7 +46,8 @@ pub struct Health {
     pub problems: Vec<String>,
     /// The label of each problem in `/metrics`.
     pub kinds: Vec<String>,
-    /// The problems that block the next maintenance step; `None` from a build that does not know them.
+    /// The problems that block the next maintenance step; `None` from a build that does not know
+    /// them.
     pub waits_for: Option<Vec<String>>,
 }
 
@@ -101,7 +102,8 @@ pub struct Leader {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Clocks {
-    /// A lower bound on each voter's clock offset from the median of the known clocks. Omits voters whose clock is unknown.
+    /// A lower bound on each voter's clock offset from the median of the known clocks. Omits voters
+    /// whose clock is unknown.
     pub off_ms: BTreeMap<String, i64>,
     pub is_off: bool,
 }
@@ -120,7 +122,8 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Coordinator {
-    /// The coordinator's Raft member number. The field has no default, because an entry without it is a worker.
+    /// The coordinator's Raft member number. The field has no default, because an entry without it
+    /// is a worker.
     pub member: u64,
     #[serde(default)]
     pub leaving: bool,
@@ -175,7 +178,8 @@ impl Host {
     }
 }
 
-/// Marks resources that appear in the rows of several workers, so that a reader does not add them up.
+/// Marks resources that appear in the rows of several workers, so that a reader does not add them
+/// up.
 pub fn shared_mark(shares_machine: bool) -> &'static str {
     if shares_machine { " (shared)" } else { "" }
 }

@@ -16,15 +16,17 @@ pub const PATH: &str = "/lote/submissions";
 const FEW_MAX: u64 = 100;
 /// Maximum number of tasks in one request that are stored one by one.
 pub const SINGLE_TASKS_MAX: u64 = 5_000;
-/// Maximum size of the task list in one request. The whole request must fit into 1 MiB, even when it is quoted as a JSON string to be sent
-/// with a worker's signature (a voucher).
+/// Maximum size of the task list in one request. The whole request must fit into 1 MiB, even when
+/// it is quoted as a JSON string to be sent with a worker's signature (a voucher).
 const LIST_BYTES_MAX: usize = 150_000;
 
-/// A request to create a job. Only the coordinator sets the job's number, its owner, and the user that its tasks run as.
+/// A request to create a job. Only the coordinator sets the job's number, its owner, and the user
+/// that its tasks run as.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Submission {
-    /// An idempotency key, chosen by the client. Repeating a request within ten minutes returns the first answer and creates no second job.
+    /// An idempotency key, chosen by the client. Repeating a request within ten minutes returns the
+    /// first answer and creates no second job.
     pub key: String,
     /// Whether to only validate the job like a real submission, without creating anything.
     pub dry_run: bool,
@@ -33,15 +35,18 @@ pub struct Submission {
     pub name: Option<String>,
     pub pool: String,
 
-    /// The words of the command, or a script's name and arguments. With [`Tasks::List`], each entry has its own command.
+    /// The words of the command, or a script's name and arguments. With [`Tasks::List`], each entry
+    /// has its own command.
     pub command: Vec<String>,
     pub tasks: Tasks,
-    /// Whether the entries of a list have their own output files. An older coordinator refuses this field, but would ignore those files.
+    /// Whether the entries of a list have their own output files. An older coordinator refuses this
+    /// field, but would ignore those files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_output_per_entry: bool,
     /// Whether this request only adds tasks to an existing job ([`Submission::into_requests`]).
     pub continues: bool,
-    /// Whether a later request adds more tasks. If so, the job does not end when this request's tasks have ended.
+    /// Whether a later request adds more tasks. If so, the job does not end when this request's
+    /// tasks have ended.
     pub has_more: bool,
     /// Adds the tasks to an earlier job. `id` must then be the id from [`NextRun`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,9 +59,11 @@ pub struct Submission {
     /// The snapshot of the submitter's folder, if the job runs in one.
     pub snapshot: Option<Snapshot>,
     pub environment: Vec<EnvironmentSetting>,
-    /// The container with the files that were sent for this job. It is deleted with the last job that names it.
+    /// The container with the files that were sent for this job. It is deleted with the last job
+    /// that names it.
     pub sent: Option<String>,
-    /// The files that each task gets, as `CONTAINER` or `CONTAINER/PREFIX`. `{}` is the task's number or line.
+    /// The files that each task gets, as `CONTAINER` or `CONTAINER/PREFIX`. `{}` is the task's
+    /// number or line.
     pub inputs: Vec<String>,
     pub store: Option<Store>,
     pub terminal: Option<Terminal>,
@@ -75,17 +82,19 @@ pub struct Submission {
     pub warning: Option<WarnBefore>,
     /// The maximum number of retries per task; −1 retries a task until it succeeds.
     pub retries: i32,
-    /// How running tasks react when their worker's lease expires. If `None`, the default depends on the pool's rule, and on how and by whom
-    /// the job is submitted.
+    /// How running tasks react when their worker's lease expires. If `None`, the default depends on
+    /// the pool's rule, and on how and by whom the job is submitted.
     pub if_cut_off: Option<IfCutOff>,
     /// Whether a task that may have started fails instead of starting again.
     pub no_requeue: bool,
-    /// Whether the tasks may run under their owner's numeric id instead of as the submitter, because they do not need the submitter's
-    /// files. Applies only if a worker has signed the submitter's identity (a voucher).
+    /// Whether the tasks may run under their owner's numeric id instead of as the submitter,
+    /// because they do not need the submitter's files. Applies only if a worker has signed the
+    /// submitter's identity (a voucher).
     pub is_person_optional: bool,
     pub notification: Option<Notification>,
     pub keep: bool,
-    /// How long the output and files of a task stay on its node after its end; `None` is seven days, or longer with `keep`.
+    /// How long the output and files of a task stay on its node after its end; `None` is seven
+    /// days, or longer with `keep`.
     pub output_time_s: Option<u64>,
     pub share: bool,
 }
@@ -95,11 +104,13 @@ pub struct Submission {
 #[serde(deny_unknown_fields)]
 pub struct Resume {
     pub job: String,
-    /// The task id of each entry of a list. A task replaces the job's earlier task with the same id.
+    /// The task id of each entry of a list. A task replaces the job's earlier task with the same
+    /// id.
     pub ids: Vec<u64>,
 }
 
-/// The answer of `/lote/jobs/{job}/resume`. Two callers who resume a job at once get the same id, so only one of them succeeds.
+/// The answer of `/lote/jobs/{job}/resume`. Two callers who resume a job at once get the same id,
+/// so only one of them succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextRun {
     pub id: String,
@@ -111,7 +122,8 @@ pub struct NextRun {
 pub enum Tasks {
     #[default]
     One,
-    /// A task for each number, whose id is the number with at least `width` digits. The id replaces `{}` in the command.
+    /// A task for each number, whose id is the number with at least `width` digits. The id replaces
+    /// `{}` in the command.
     Numbers { ranges: Vec<Range>, width: usize },
     /// A task for each entry; the ids count up from `first`.
     List { first: u64, entries: Vec<Entry> },
@@ -144,9 +156,13 @@ pub struct StoreGrant {
 }
 
 impl StoreGrant {
-    /// Builds the [`Store`] that uploads files matching `patterns`. `endpoint` is the URL of the account's storage.
+    /// Builds the [`Store`] that uploads files matching `patterns`. `endpoint` is the URL of the
+    /// account's storage.
     pub fn store(&self, endpoint: &str, patterns: &[String]) -> Store {
-        Store { url: format!("{endpoint}/{}?{}", self.container, self.query), patterns: patterns.to_vec() }
+        Store {
+            url: format!("{endpoint}/{}?{}", self.container, self.query),
+            patterns: patterns.to_vec(),
+        }
     }
 }
 
@@ -157,7 +173,8 @@ pub struct Notification {
     pub command: Vec<String>,
     /// Variables in addition to those of the submitted job.
     pub environment: Vec<EnvironmentSetting>,
-    /// Whether the notification is the mail about an `sbatch` array. The worker that runs the notification sends the mail.
+    /// Whether the notification is the mail about an `sbatch` array. The worker that runs the
+    /// notification sends the mail.
     #[serde(default)]
     pub is_mail: bool,
 }
@@ -199,7 +216,9 @@ impl Submission {
 
     /// Whether the tasks of this range are stored once, as an array.
     pub fn is_array(&self, range: Range) -> bool {
-        matches!(self.tasks, Tasks::Numbers { width: 0, .. }) && self.nodes() == 1 && range.count() > FEW_MAX
+        matches!(self.tasks, Tasks::Numbers { width: 0, .. })
+            && self.nodes() == 1
+            && range.count() > FEW_MAX
     }
 
     /// Splits the submission into several requests if its tasks do not fit into one request.
@@ -221,10 +240,10 @@ impl Submission {
             key: format!("{}-{at}", self.key),
             continues: at > 0,
             has_more: at + 1 < count,
-            resumes: self
-                .resumes
-                .clone()
-                .map(|resume| Resume { ids: ids.by_ref().take(tasks.count() as usize).collect(), ..resume }),
+            resumes: self.resumes.clone().map(|resume| Resume {
+                ids: ids.by_ref().take(tasks.count() as usize).collect(),
+                ..resume
+            }),
             tasks,
             ..self.clone()
         })
@@ -283,8 +302,9 @@ mod tests {
 
     #[test]
     fn arrays_of_any_size_take_one_request() {
-        let ranges =
-            ["1-5", "7", "10-5000000", "6000000-9000000:3"].map(|range| range.parse().unwrap()).to_vec();
+        let ranges = ["1-5", "7", "10-5000000", "6000000-9000000:3"]
+            .map(|range| range.parse().unwrap())
+            .to_vec();
         let tasks = Tasks::Numbers { ranges, width: 0 };
         let [only] = &requests(tasks.clone())[..] else { panic!("several requests") };
         assert_eq!((&only.tasks, only.continues, only.has_more), (&tasks, false, false));
@@ -303,10 +323,14 @@ mod tests {
         );
         assert_ne!(padded[0].key, padded[1].key);
 
-        let entry =
-            |number: u64| Entry { command: vec!["x".repeat(500)], name: number.to_string(), output: None };
+        let entry = |number: u64| Entry {
+            command: vec!["x".repeat(500)],
+            name: number.to_string(),
+            output: None,
+        };
         let mut next = 1;
-        for request in requests(Tasks::List { first: 1, entries: (1..=1_000).map(entry).collect() }) {
+        for request in requests(Tasks::List { first: 1, entries: (1..=1_000).map(entry).collect() })
+        {
             let Tasks::List { first, entries } = request.tasks else { panic!("no list") };
             assert!(first == next && entries[0] == entry(first) && entries.len() < 300);
             next += entries.len() as u64;

@@ -1,4 +1,5 @@
-//! Usage and its limits: the requests and answers of `/lote/usage`, `/lote/turns` and `/lote/limits`.
+//! Usage and its limits: the requests and answers of `/lote/usage`, `/lote/turns` and
+//! `/lote/limits`.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,8 @@ pub struct Limits {
     pub limits: Vec<LimitUse>,
 }
 
-/// A named limit and its current use. A limit on a machine resource, such as cores, sets only `each`.
+/// A named limit and its current use. A limit on a machine resource, such as cores, sets only
+/// `each`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LimitUse {
@@ -50,7 +52,8 @@ pub struct FairShareChange {
     pub gpu_cores: Option<u32>,
 }
 
-/// The body of `POST /lote/limits/{name}`: how much may be in use in total, by each person, or both.
+/// The body of `POST /lote/limits/{name}`: how much may be in use in total, by each person, or
+/// both.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LimitChange {

@@ -1,6 +1,7 @@
 //! Jobs and tasks as coordinators show them. Times are in milliseconds since 1970.
 //!
-//! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing fields.
+//! Later builds may add fields. A reader ignores unknown fields, and uses defaults for missing
+//! fields.
 
 use crate::filter::Cursor;
 use lote_types::model::{HostChoice, JobState, Ranks, Resources, RestartCause, TaskState};
@@ -34,11 +35,13 @@ pub struct JobList {
 }
 
 impl JobList {
-    /// Adds a page, and returns where the next page begins. A job that ended between two pages appears twice; the later entry wins.
+    /// Adds a page, and returns where the next page begins. A job that ended between two pages
+    /// appears twice; the later entry wins.
     pub fn add(&mut self, page: JobPage) -> Option<Cursor> {
         self.now = page.now;
         for (place, mut job) in page.jobs.into_iter().enumerate() {
-            if let Some(mut earlier) = self.jobs.remove(&job.number).filter(|_| page.continues && place == 0)
+            if let Some(mut earlier) =
+                self.jobs.remove(&job.number).filter(|_| page.continues && place == 0)
             {
                 earlier.tasks.append(&mut job.tasks);
                 earlier.waiting.append(&mut job.waiting);
@@ -77,7 +80,8 @@ impl JobList {
 pub struct JobView {
     pub number: u64,
     pub id: String,
-    /// The job's name. Falls back to the id if the job has no name or the caller may not read the job.
+    /// The job's name. Falls back to the id if the job has no name or the caller may not read the
+    /// job.
     pub name: String,
     /// The person who owns the job; `None` if the account itself owns it.
     pub owner: Option<String>,
@@ -99,9 +103,11 @@ pub struct JobView {
     pub limits: Vec<String>,
     /// The numbers of the jobs that this job waits for.
     pub after: Vec<u64>,
-    /// The time when the job's reserved machines become free. Without a reservation, the job's earliest allowed start.
+    /// The time when the job's reserved machines become free. Without a reservation, the job's
+    /// earliest allowed start.
     pub starts_at: Option<u64>,
-    /// When the job's holds, dependencies and begin time had ended, if that was after its submission.
+    /// When the job's holds, dependencies and begin time had ended, if that was after its
+    /// submission.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eligible: Option<u64>,
     /// Set if the job's tasks may be divided among machines.
@@ -109,7 +115,8 @@ pub struct JobView {
     pub ranks: Option<Ranks>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_preemptible: bool,
-    /// Whether another job in the pool has a reservation of machines while this job has no reservation.
+    /// Whether another job in the pool has a reservation of machines while this job has no
+    /// reservation.
     pub is_behind: bool,
     /// Whether the job was submitted with `--no-requeue`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -188,7 +195,8 @@ pub struct TaskView {
     /// The signal that ended the task's main process. Set only if the query asks for usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signal: Option<u8>,
-    /// The `srun` steps of an ended task. Set only if the query asks for usage and the caller may read the job.
+    /// The `srun` steps of an ended task. Set only if the query asks for usage and the caller may
+    /// read the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps: Option<ReportedSteps>,
     /// What happened to the task's files in a snapshot. Set only if the caller may read the job.
@@ -219,7 +227,8 @@ pub enum WaitCause {
     Parallel,
     Limit,
     Pool,
-    /// The task waits for free resources. An unknown cause from a later build is also read as this variant.
+    /// The task waits for free resources. An unknown cause from a later build is also read as this
+    /// variant.
     #[serde(other)]
     Resources,
 }
@@ -236,7 +245,8 @@ pub enum FailureCause {
     Host,
     /// The task's process did not start.
     Start,
-    /// The task exited with a non-zero code. An unknown cause from a later build is also read as this variant.
+    /// The task exited with a non-zero code. An unknown cause from a later build is also read as
+    /// this variant.
     #[serde(other)]
     ExitCode,
 }
@@ -304,8 +314,9 @@ impl FromStr for JobStatus {
     type Err = String;
 
     fn from_str(text: &str) -> Result<JobStatus, String> {
-        let found =
-            JobStatus::ALL.into_iter().find(|standing| [standing.as_str(), standing.word()].contains(&text));
+        let found = JobStatus::ALL
+            .into_iter()
+            .find(|standing| [standing.as_str(), standing.word()].contains(&text));
         found.ok_or_else(|| {
             let all = JobStatus::ALL.map(JobStatus::word).join(", ");
             format!("`{text}` is no state of a job; these are: {all}")
@@ -340,7 +351,8 @@ mod tests {
     use super::*;
 
     fn job(number: u64, task: &str, waiting: (u64, u64)) -> JobView {
-        let waiting = vec![WaitingTasks { first: waiting.0, last: waiting.1, why: WaitCause::Held }];
+        let waiting =
+            vec![WaitingTasks { first: waiting.0, last: waiting.1, why: WaitCause::Held }];
         let tasks = vec![TaskView { task: task.to_owned(), ..TaskView::default() }];
         JobView { number, tasks, waiting, omitted: 1, ..JobView::default() }
     }
@@ -348,14 +360,21 @@ mod tests {
     #[test]
     fn pages_give_each_job_once_and_whole() {
         let mut list = JobList::default();
-        list.add(JobPage { jobs: vec![job(9, "a", (1, 1)), job(4, "b", (10, 19))], ..JobPage::default() });
+        list.add(JobPage {
+            jobs: vec![job(9, "a", (1, 1)), job(4, "b", (10, 19))],
+            ..JobPage::default()
+        });
         let jobs = vec![job(4, "c", (2, 9)), job(9, "d", (5, 5))];
         list.add(JobPage { jobs, continues: true, ..JobPage::default() });
         let told = |job: JobView| {
             let tasks: String = job.tasks.iter().map(|task| task.task.as_str()).collect();
-            let ranges: Vec<_> = job.waiting.iter().map(|range| (range.first, range.last)).collect();
+            let ranges: Vec<_> =
+                job.waiting.iter().map(|range| (range.first, range.last)).collect();
             format!("{} {tasks} {ranges:?} {}", job.number, job.omitted)
         };
-        assert_eq!(list.into_jobs().map(told).collect::<Vec<_>>(), ["4 bc [(2, 19)] 2", "9 d [(5, 5)] 1"]);
+        assert_eq!(
+            list.into_jobs().map(told).collect::<Vec<_>>(),
+            ["4 bc [(2, 19)] 2", "9 d [(5, 5)] 1"]
+        );
     }
 }

@@ -1,9 +1,11 @@
-//! Plain words for the names of Azure's interface, in terminals and the console. Programs get the original names.
+//! Plain words for the names of Azure's interface, in terminals and the console. Programs get the
+//! original names.
 
 use lote_types::model::FailureInfo;
 use lote_types::model::catalogue::Catalogue;
 
-/// The short name of a node, which is unique in its pool: `node-3` for `tvm-787371425_3-20261228t091500z`.
+/// The short name of a node, which is unique in its pool: `node-3` for
+/// `tvm-787371425_3-20261228t091500z`.
 pub fn node(id: &str) -> String {
     let number = || {
         let (_, rest) = id.strip_prefix("tvm-")?.split_once('_')?;
@@ -39,8 +41,10 @@ pub fn failure<'a>(code: &'a str, message: &str) -> &'a str {
 
 /// Rewords one of the cluster's own sentences, such as a reason for waiting.
 pub fn sentence(text: &str) -> String {
-    let ends_word = |letter: char| !letter.is_ascii_alphanumeric() && letter != '-' && letter != '_';
-    let text = text.trim_start_matches("TaskEnded: ").replace("maxParallelTasks =", "its maximum of");
+    let ends_word =
+        |letter: char| !letter.is_ascii_alphanumeric() && letter != '-' && letter != '_';
+    let text =
+        text.trim_start_matches("TaskEnded: ").replace("maxParallelTasks =", "its maximum of");
 
     let mut reworded = String::new();
     for piece in text.split_inclusive(ends_word) {
@@ -57,10 +61,19 @@ mod tests {
 
     #[test]
     fn only_the_names_of_azure_change() {
-        assert_eq!(sentence("node tvm-78_12-20261228t091500z: „tvm-x“ failed"), "node-12: „tvm-x“ failed");
-        assert_eq!([size("standard_b1s"), size("3cores"), size("mine")], ["1 core", "3 cores", "mine"]);
+        assert_eq!(
+            sentence("node tvm-78_12-20261228t091500z: „tvm-x“ failed"),
+            "node-12: „tvm-x“ failed"
+        );
+        assert_eq!(
+            [size("standard_b1s"), size("3cores"), size("mine")],
+            ["1 core", "3 cores", "mine"]
+        );
 
         let ends = [FailureInfo::wall_clock(), FailureInfo::ended_by_user()];
-        assert_eq!(ends.each_ref().map(|end| failure(&end.code, &end.message)), ["time limit", "cancelled"]);
+        assert_eq!(
+            ends.each_ref().map(|end| failure(&end.code, &end.message)),
+            ["time limit", "cancelled"]
+        );
     }
 }

@@ -1,10 +1,13 @@
-//! Chunks that are still being downloaded, whose first units (64 KiB parts) can already be forwarded.
+//! Chunks that are still being downloaded, whose first units (64 KiB parts) can already be
+//! forwarded.
 //!
-//! The receiver registers a chunk here and adds each unit once it is verified, so that senders can forward it. An interrupted chunk resumes
-//! from the next source, since every source has the same bytes. A chunk is abandoned if it proves wrong or no download needs it any more;
-//! forwarding it then fails.
+//! The receiver registers a chunk here and adds each unit once it is verified, so that senders can
+//! forward it. An interrupted chunk resumes from the next source, since every source has the same
+//! bytes. A chunk is abandoned if it proves wrong or no download needs it any more; forwarding it
+//! then fails.
 //!
-//! The latest chunks stay in memory after they are stored, so that a peer or file writer just behind need not read and verify them again.
+//! The latest chunks stay in memory after they are stored, so that a peer or file writer just
+//! behind need not read and verify them again.
 
 use super::seal::Seal;
 use super::tree::ChunkId;
@@ -14,7 +17,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The maximum number of unfinished chunks, each up to 1 MiB. Above it, the chunk with the smallest id is evicted.
+/// The maximum number of unfinished chunks, each up to 1 MiB. Above it, the chunk with the smallest
+/// id is evicted.
 const PARTIAL_MAX: usize = 64;
 /// The maximum number of finished chunks to keep in memory.
 const FINISHED_MAX: usize = 8;
@@ -111,12 +115,13 @@ impl Arriving {
     /// Returns the received part of a chunk that is in transit or has just arrived.
     pub fn get(&self, id: ChunkId) -> Option<Arc<Partial>> {
         let state = self.state.lock();
-        let finished = || state.finished.iter().find(|(finished, _)| *finished == id).map(|(_, chunk)| chunk);
+        let finished =
+            || state.finished.iter().find(|(finished, _)| *finished == id).map(|(_, chunk)| chunk);
         state.chunks.get(&id).or_else(finished).cloned()
     }
 
-    /// Starts or resumes a chunk. The caller must have verified a unit against `seal`, because only that reveals a wrong offset or length.
-    /// An earlier entry with a different seal is replaced.
+    /// Starts or resumes a chunk. The caller must have verified a unit against `seal`, because only
+    /// that reveals a wrong offset or length. An earlier entry with a different seal is replaced.
     pub fn begin(&self, id: ChunkId, seal: &Seal) -> Arc<Partial> {
         let mut state = self.state.lock();
         if let Some(chunk) = state.chunks.get(&id)

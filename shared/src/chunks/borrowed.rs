@@ -1,8 +1,9 @@
 //! Borrowed chunks: chunks that the cache reads from a task's file until it has its own copy.
 //!
-//! If the file system has no reflinks, a download is written only once, into the task's file. The cache reads the chunks from that file
-//! until there is time to copy them ([`ChunkStore::settle`]). The task may change its file, so each read is verified, and a modified chunk
-//! is dropped from the cache. Borrowed chunks are forgotten after a crash.
+//! If the file system has no reflinks, a download is written only once, into the task's file. The
+//! cache reads the chunks from that file until there is time to copy them ([`ChunkStore::settle`]).
+//! The task may change its file, so each read is verified, and a modified chunk is dropped from the
+//! cache. Borrowed chunks are forgotten after a crash.
 
 use super::seal::Seal;
 use super::store::read_units;
@@ -16,13 +17,15 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The limit on borrowed chunks, which concurrent downloads may exceed slightly. Further chunks go into the store's folder.
+/// The limit on borrowed chunks, which concurrent downloads may exceed slightly. Further chunks go
+/// into the store's folder.
 const BORROWED_MAX: usize = 4096;
 
 /// The location of a borrowed chunk.
 #[derive(Debug, Clone)]
 struct Loan {
-    /// The task's file that holds the chunk. Opened read-only, because a file that is open for writing cannot be executed.
+    /// The task's file that holds the chunk. Opened read-only, because a file that is open for
+    /// writing cannot be executed.
     file: Arc<File>,
     start: u64,
     seal: Arc<Seal>,
@@ -41,7 +44,8 @@ impl Borrowed {
         self.0.lock().get(&id).map(|loan| Seal::clone(&loan.seal))
     }
 
-    /// Reads and verifies a range, or the whole chunk. `None` if the chunk is not borrowed or was modified.
+    /// Reads and verifies a range, or the whole chunk. `None` if the chunk is not borrowed or was
+    /// modified.
     pub(super) fn read(
         &self,
         id: ChunkId,
@@ -51,7 +55,8 @@ impl Borrowed {
         match read_units(&loan.file, loan.start, &loan.seal, range.unwrap_or(0..loan.seal.length)) {
             Ok(Some(bytes)) => Ok(Some((bytes, Seal::clone(&loan.seal)))),
             Err(error @ Error::OutOfRange { .. }) => Err(error),
-            // Forget all chunks of this file: the task has modified it, so the other chunks are probably invalid too.
+            // Forget all chunks of this file: the task has modified it, so the other chunks are
+            // probably invalid too.
             Ok(None) | Err(_) => {
                 self.0.lock().retain(|_, other| !Arc::ptr_eq(&other.file, &loan.file));
                 Ok(None)
@@ -69,7 +74,8 @@ impl Borrowed {
 pub struct Target {
     writing: File,
     reading: Arc<File>,
-    /// The positions of the expected chunks. A chunk that occurs several times has only one of its positions.
+    /// The positions of the expected chunks. A chunk that occurs several times has only one of its
+    /// positions.
     expected: Mutex<BTreeMap<ChunkId, Piece>>,
     /// The offsets of chunks that were written and not yet claimed by `take`.
     placed: Mutex<BTreeSet<u64>>,
@@ -88,8 +94,8 @@ impl Target {
         *self.expected.lock() = pieces.iter().map(|piece| (piece.id, *piece)).collect();
     }
 
-    /// Writes a verified chunk into the task's file, and lets the store read it from there. Returns false if the chunk is not expected or
-    /// the store is at its limit of borrowed chunks.
+    /// Writes a verified chunk into the task's file, and lets the store read it from there. Returns
+    /// false if the chunk is not expected or the store is at its limit of borrowed chunks.
     pub(super) fn place(
         &self,
         store: &ChunkStore,
@@ -98,7 +104,8 @@ impl Target {
         units: &[Bytes],
     ) -> Result<bool, Error> {
         let length = seal.length as u64;
-        let expected = self.expected.lock().get(&id).copied().filter(|piece| piece.length == length);
+        let expected =
+            self.expected.lock().get(&id).copied().filter(|piece| piece.length == length);
         let (Some(Piece { start, .. }), borrowed) = (expected, &store.inner().borrowed) else {
             return Ok(false);
         };
@@ -128,15 +135,19 @@ impl ChunkStore {
         !self.inner().borrowed.0.lock().is_empty()
     }
 
-    /// Copies one borrowed chunk into the store's folder. Returns false if no chunk is borrowed. Blocks.
+    /// Copies one borrowed chunk into the store's folder. Returns false if no chunk is borrowed.
+    /// Blocks.
     pub fn settle(&self) -> Result<bool, Error> {
         let borrowed = &self.inner().borrowed;
-        let Some(id) = borrowed.0.lock().first_key_value().map(|(id, _)| *id) else { return Ok(false) };
+        let Some(id) = borrowed.0.lock().first_key_value().map(|(id, _)| *id) else {
+            return Ok(false);
+        };
         if let Some((bytes, seal)) = borrowed.read(id, None)? {
             let mut group = self.cache_group();
             let kept = group.write(id, &seal, &[bytes]).and_then(|()| group.commit());
             if kept.is_err() {
-                // Drop all borrowed chunks: the disk may be full of deleted files that only these chunks keep open.
+                // Drop all borrowed chunks: the disk may be full of deleted files that only these
+                // chunks keep open.
                 borrowed.0.lock().clear();
             }
             borrowed.forget(id);
@@ -160,7 +171,8 @@ mod tests {
         let reading = File::open(&path).unwrap();
         let target = Target::new(writing, reading);
         let bytes: Vec<u8> = (0..CHUNK).map(|n| (n / 7) as u8).collect();
-        // As in a composed file, the chunk's offset differs from the offset that its id was hashed with.
+        // As in a composed file, the chunk's offset differs from the offset that its id was hashed
+        // with.
         let (id, seal) = Seal::of(&bytes, Position::Part { offset: 0 });
         target.expect(&[Piece { id, start: CHUNK as u64, length: CHUNK as u64 }]);
         let units: Vec<Bytes> = bytes.chunks(UNIT).map(Bytes::copy_from_slice).collect();

@@ -6,12 +6,13 @@ use super::store::Group;
 use super::tree::{CHUNK, Folder, Position};
 use super::{ChunkStore, Error};
 
-/// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the same node many times, so even a small list
-/// can describe a huge file.
+/// The maximum number of chunks in a checked manifest: 4 TiB of full chunks. A list can name the
+/// same node many times, so even a small list can describe a huge file.
 const CHUNKS_MAX: u64 = 4 * 1024 * 1024;
 
-/// Checks that every chunk of the manifest is stored, that the lengths add up, and that a plain file's chunks have the right offsets and
-/// hash to its root. Adds the chunks to `group`. Reads only trailers and lists, not data.
+/// Checks that every chunk of the manifest is stored, that the lengths add up, and that a plain
+/// file's chunks have the right offsets and hash to its root. Adds the chunks to `group`. Reads
+/// only trailers and lists, not data.
 pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Result<(), Error> {
     let bad = |why| Error::BadList { id: manifest.root, why };
     if !manifest.is_plausible() {
@@ -46,8 +47,8 @@ pub fn check(store: &ChunkStore, group: &mut Group, manifest: &Manifest) -> Resu
             }
             let seal = group.adopt(entry.id)?;
             let last = offset + entry.length == manifest.length;
-            let in_place =
-                seal.position == (Position::Part { offset }) && (last || entry.length == CHUNK as u64);
+            let in_place = seal.position == (Position::Part { offset })
+                && (last || entry.length == CHUNK as u64);
             if seal.length as u64 != entry.length || (plain && !in_place) {
                 return Err(bad("a chunk is not where the list has it"));
             }

@@ -1,7 +1,9 @@
-//! Concatenates parts of stored files without copying their bytes. This turns a block list into a blob.
+//! Concatenates parts of stored files without copying their bytes. This turns a block list into a
+//! blob.
 //!
-//! The parts' chunks are listed one after the other (`docs/development/decisions/0003-blob-extents.md`). If that would leave many small
-//! chunks, the bytes are rewritten, which also gives the file its plain BLAKE3 hash.
+//! The parts' chunks are listed one after the other
+//! (`docs/development/decisions/0003-blob-extents.md`). If that would leave many small chunks, the
+//! bytes are rewritten, which also gives the file its plain BLAKE3 hash.
 
 use super::list::{Builder, Entry};
 use super::manifest::{Manifest, Tree};
@@ -12,7 +14,8 @@ use super::{ChunkStore, Error};
 use std::io::Read;
 use std::ops::Range;
 
-/// Results up to this length are always rewritten, which costs less than keeping a list of their parts.
+/// Results up to this length are always rewritten, which costs less than keeping a list of their
+/// parts.
 const RECUT_ALWAYS: u64 = 4 * 1024 * 1024;
 
 /// A part of a file. It should start and end at chunk boundaries, as previously composed parts do.
@@ -32,8 +35,9 @@ impl Part {
     }
 }
 
-/// Concatenates the parts durably, and returns the new manifest. Reads the parts' chunk lists. Copies their bytes only if the parts are
-/// mostly smaller than a unit, a part begins or ends inside a chunk, or the result is short.
+/// Concatenates the parts durably, and returns the new manifest. Reads the parts' chunk lists.
+/// Copies their bytes only if the parts are mostly smaller than a unit, a part begins or ends
+/// inside a chunk, or the result is short.
 pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
     let length = parts.iter().map(Part::length).fold(0, u64::saturating_add);
     let filled: Vec<&Part> = parts.iter().filter(|part| part.length() > 0).collect();
@@ -44,7 +48,8 @@ pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
     }
     let mean = length / filled.len() as u64;
     if length <= RECUT_ALWAYS || mean < UNIT as u64 {
-        let reader = PartsReader { store, parts: filled.iter(), walk: None, current: bytes::Bytes::new() };
+        let reader =
+            PartsReader { store, parts: filled.iter(), walk: None, current: bytes::Bytes::new() };
         return Ok(FileWriter::new(store, ()).copy_from(reader)?.0);
     }
     let mut group = store.group();
@@ -65,7 +70,8 @@ pub fn compose(store: &ChunkStore, parts: &[Part]) -> Result<Manifest, Error> {
     }
 }
 
-/// Whether the part begins or ends inside a chunk, which happens if its file was rewritten with new chunk boundaries.
+/// Whether the part begins or ends inside a chunk, which happens if its file was rewritten with new
+/// chunk boundaries.
 fn cuts_chunks(store: &ChunkStore, part: &Part) -> Result<bool, Error> {
     let end = part.range.end;
     for edge in [part.range.start..part.range.start + 1, end - 1..end] {
@@ -81,7 +87,8 @@ fn cuts_chunks(store: &ChunkStore, part: &Part) -> Result<bool, Error> {
 
 fn recut(store: &ChunkStore, part: &Part) -> Result<Part, Error> {
     let parts = [part];
-    let reader = PartsReader { store, parts: parts.iter(), walk: None, current: bytes::Bytes::new() };
+    let reader =
+        PartsReader { store, parts: parts.iter(), walk: None, current: bytes::Bytes::new() };
     Ok(Part::whole(FileWriter::new(store, ()).copy_from(reader)?.0))
 }
 

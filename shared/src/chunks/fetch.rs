@@ -1,7 +1,8 @@
 //! The client side of `/lote/data/1`: downloads and uploads of content.
 //!
-//! Works over any stream, one conversation at a time. Each received unit is verified before it is stored; a mismatch is an error, and the
-//! chunk is discarded. Chunks already in the store are skipped, so an interrupted fetch resumes.
+//! Works over any stream, one conversation at a time. Each received unit is verified before it is
+//! stored; a mismatch is an error, and the chunk is discarded. Chunks already in the store are
+//! skipped, so an interrupted fetch resumes.
 
 use super::list::Node;
 use super::manifest::Manifest;
@@ -27,7 +28,8 @@ pub enum Error {
     /// The peer refused.
     #[error(transparent)]
     Refused(data::Error),
-    /// The peer sent bytes that do not belong to the chunk that was asked for: it is faulty or malicious.
+    /// The peer sent bytes that do not belong to the chunk that was asked for: it is faulty or
+    /// malicious.
     #[error("the peer sent a wrong chunk {id}: {why}")]
     WrongChunk { id: ChunkId, why: &'static str },
     #[error("the peer answered out of turn or stopped")]
@@ -103,7 +105,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Requests a chunk unless it is stored or already requested. Reads earlier responses to stay within the window.
+    /// Requests a chunk unless it is stored or already requested. Reads earlier responses to stay
+    /// within the window.
     async fn want(&mut self, wanted: &mut PendingChunks, id: ChunkId) -> Result<(), Error> {
         if wanted.store.contains(id) || wanted.asked.contains(&id) {
             return Ok(());
@@ -138,7 +141,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         };
         let ids = tokio::task::spawn_blocking(list).await.map_err(|_| super::Error::Stopped)??;
         for part in ids.chunks(data::HAVE_MAX) {
-            let Response::Have(have) = self.ask(&Request::Have { ids: part.to_vec() }).await? else {
+            let Response::Have(have) = self.ask(&Request::Have { ids: part.to_vec() }).await?
+            else {
                 return Err(Error::Protocol);
             };
             if have.len() != part.len() {
@@ -159,7 +163,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.put_bytes(id, &bytes, &seal).await
     }
 
-    /// Uploads a chunk that is in no store. Asks first whether the peer has it, unless it is too small to be worth a question.
+    /// Uploads a chunk that is in no store. Asks first whether the peer has it, unless it is too
+    /// small to be worth a question.
     pub async fn offer(&mut self, id: ChunkId, bytes: &[u8], seal: &Seal) -> Result<(), Error> {
         if bytes.len() > UNIT
             && self.ask(&Request::Have { ids: vec![id] }).await? == Response::Have(vec![true])
@@ -179,7 +184,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Asks the peer to make the chunks durable, both the uploaded chunks and the chunks that it already had.
+    /// Asks the peer to make the chunks durable, both the uploaded chunks and the chunks that it
+    /// already had.
     pub async fn keep(&mut self) -> Result<(), Error> {
         self.tell(&Request::Keep).await
     }
@@ -194,8 +200,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// Commits the content as the blob at a URL, after [`Client::give`], and returns its ETag. Only a task's latest attempt may commit
-    /// output.
+    /// Commits the content as the blob at a URL, after [`Client::give`], and returns its ETag. Only
+    /// a task's latest attempt may commit output.
     pub async fn commit(
         &mut self,
         url: &str,
@@ -226,7 +232,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Client<S> {
-    /// Downloads every chunk of the manifest into the store. The chunks are not synced, so a power failure may lose them.
+    /// Downloads every chunk of the manifest into the store. The chunks are not synced, so a power
+    /// failure may lose them.
     pub async fn fetch(&mut self, store: &ChunkStore, manifest: &Manifest) -> Result<(), Error> {
         bring(store, manifest, &mut Fetch { client: self, store }).await
     }
@@ -249,7 +256,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Get for Fetch<'_, S> {
     }
 }
 
-/// A source that fetches the given chunks into the store, in order. It may skip chunks that are already stored.
+/// A source that fetches the given chunks into the store, in order. It may skip chunks that are
+/// already stored.
 pub trait Get {
     fn get(&mut self, ids: &[ChunkId]) -> impl Future<Output = Result<(), Error>> + Send;
 
@@ -258,7 +266,11 @@ pub trait Get {
 }
 
 /// Fetches all chunks of a file in order, in one batch per list node.
-pub async fn bring(store: &ChunkStore, manifest: &Manifest, from: &mut impl Get) -> Result<(), Error> {
+pub async fn bring(
+    store: &ChunkStore,
+    manifest: &Manifest,
+    from: &mut impl Get,
+) -> Result<(), Error> {
     if !manifest.is_plausible() {
         return Err(Error::BadManifest);
     }
@@ -281,7 +293,9 @@ pub async fn bring(store: &ChunkStore, manifest: &Manifest, from: &mut impl Get)
             let ids: Vec<ChunkId> = pieces.iter().map(|piece| piece.id).collect();
             from.get(&ids).await?;
         } else {
-            nodes.extend(node.entries.into_iter().rev().map(|entry| (entry.id, depth - 1, entry.length)));
+            nodes.extend(
+                node.entries.into_iter().rev().map(|entry| (entry.id, depth - 1, entry.length)),
+            );
         }
     }
     Ok(())
@@ -346,7 +360,8 @@ pub async fn receive_chunk(
     Ok((bytes, seal))
 }
 
-/// Decodes the trailer (`Seal`) that a peer announces for a chunk. The units still have to be checked.
+/// Decodes the trailer (`Seal`) that a peer announces for a chunk. The units still have to be
+/// checked.
 pub(super) fn announced(id: ChunkId, length: u32, trailer: &[u8]) -> Result<Seal, Error> {
     let wrong = |why| Error::WrongChunk { id, why };
     let length = length as usize;

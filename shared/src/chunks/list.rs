@@ -3,9 +3,9 @@
 //! ```text
 //! node = [magic "LLN1"][depth u8][count u32][entries: id 32, length u64]      integers little-endian
 //! ```
-//! At depth 1 entries name data chunks, above they name nodes of the depth below. Lengths are bytes of the file
-//! under the entry, so a range is found by skipping entries. A node is stored as a whole file of its own, so its
-//! name alone verifies it.
+//! At depth 1 entries name data chunks, above they name nodes of the depth below. Lengths are bytes
+//! of the file under the entry, so a range is found by skipping entries. A node is stored as a
+//! whole file of its own, so its name alone verifies it.
 
 use super::manifest::DEPTH_MAX;
 use super::tree::{CHUNK, ChunkId};
@@ -108,7 +108,8 @@ impl Builder {
         if self.levels.len() <= level {
             self.levels.push(Vec::new());
         }
-        // Store a full node only when another entry arrives, so that the last node can become the root.
+        // Store a full node only when another entry arrives, so that the last node can become the
+        // root.
         if self.levels[level].len() == FAN_OUT {
             let node = self.store(level, put)?;
             self.push_at(level + 1, node, put)?;
@@ -146,7 +147,8 @@ impl Builder {
         }
     }
 
-    /// Stores the unfinished nodes and returns the top node and its depth; `None` if nothing was pushed.
+    /// Stores the unfinished nodes and returns the top node and its depth; `None` if nothing was
+    /// pushed.
     pub fn finish<E>(
         mut self,
         put: &mut impl FnMut(Vec<u8>) -> Result<ChunkId, E>,
@@ -175,7 +177,13 @@ mod tests {
         Entry { id: chunk_id(&n.to_le_bytes(), Position::Whole), length: 1 + n % 3 }
     }
 
-    fn walk(nodes: &BTreeMap<ChunkId, Vec<u8>>, id: ChunkId, depth: u8, length: u64, out: &mut Vec<Entry>) {
+    fn walk(
+        nodes: &BTreeMap<ChunkId, Vec<u8>>,
+        id: ChunkId,
+        depth: u8,
+        length: u64,
+        out: &mut Vec<Entry>,
+    ) {
         let node = Node::decode(&nodes[&id], depth, length).unwrap();
         for entry in node.entries {
             match depth {
@@ -188,9 +196,15 @@ mod tests {
     #[test]
     fn lists_of_any_length_come_back() {
         let fan = FAN_OUT as u64;
-        for (count, expected_depth) in
-            [(1, 1), (fan - 1, 1), (fan, 1), (fan + 1, 2), (3 * fan, 2), (3 * fan + 7, 2), (fan * fan + 1, 3)]
-        {
+        for (count, expected_depth) in [
+            (1, 1),
+            (fan - 1, 1),
+            (fan, 1),
+            (fan + 1, 2),
+            (3 * fan, 2),
+            (3 * fan + 7, 2),
+            (fan * fan + 1, 3),
+        ] {
             let mut nodes = BTreeMap::new();
             let mut put = |bytes: Vec<u8>| {
                 let id = chunk_id(&bytes, Position::Whole);

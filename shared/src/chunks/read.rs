@@ -24,7 +24,8 @@ pub struct Piece {
 pub struct Walk {
     store: ChunkStore,
     range: Range<u64>,
-    /// The list nodes from the top down, each with the index of its next entry and that entry's offset in the file.
+    /// The list nodes from the top down, each with the index of its next entry and that entry's
+    /// offset in the file.
     path: Vec<Step>,
     /// The only chunk of a file without a list.
     single: Option<Piece>,
@@ -41,14 +42,20 @@ impl Walk {
     /// `range` must lie in the file. Reads the top node of the list.
     pub fn new(store: &ChunkStore, manifest: &Manifest, range: Range<u64>) -> Result<Walk, Error> {
         if range.start > range.end || range.end > manifest.length {
-            return Err(Error::OutOfRange { start: range.start, end: range.end, length: manifest.length });
+            return Err(Error::OutOfRange {
+                start: range.start,
+                end: range.end,
+                length: manifest.length,
+            });
         }
         let mut walk = Walk { store: store.clone(), range, path: Vec::new(), single: None };
         if walk.range.is_empty() {
             return Ok(walk);
         }
         match manifest.list() {
-            None => walk.single = Some(Piece { id: manifest.root, start: 0, length: manifest.length }),
+            None => {
+                walk.single = Some(Piece { id: manifest.root, start: 0, length: manifest.length })
+            }
             Some((top, depth)) => walk.descend(top, depth, manifest.length, 0)?,
         }
         Ok(walk)
@@ -98,7 +105,8 @@ impl Walk {
     }
 }
 
-/// A seekable reader of a stored file. It keeps one chunk in memory, so consecutive short reads are cheap.
+/// A seekable reader of a stored file. It keeps one chunk in memory, so consecutive short reads are
+/// cheap.
 pub struct Reader {
     store: ChunkStore,
     manifest: Manifest,
@@ -117,8 +125,10 @@ impl io::Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.ahead.is_empty() && self.position < self.manifest.length {
             let walk = Walk::new(&self.store, &self.manifest, self.position..self.manifest.length);
-            self.ahead =
-                walk.and_then(|mut walk| walk.next_bytes()).map_err(io::Error::other)?.unwrap_or_default();
+            self.ahead = walk
+                .and_then(|mut walk| walk.next_bytes())
+                .map_err(io::Error::other)?
+                .unwrap_or_default();
         }
         let taken = self.ahead.split_to(self.ahead.len().min(out.len()));
         out[..taken.len()].copy_from_slice(&taken);
@@ -140,15 +150,18 @@ pub(crate) fn position_after(to: SeekFrom, position: u64, length: u64) -> io::Re
 impl io::Seek for Reader {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let position = position_after(to, self.position, self.manifest.length)?;
-        let skipped =
-            position.checked_sub(self.position).filter(|skipped| *skipped < self.ahead.len() as u64);
-        self.ahead = skipped.map(|skipped| self.ahead.slice(skipped as usize..)).unwrap_or_default();
+        let skipped = position
+            .checked_sub(self.position)
+            .filter(|skipped| *skipped < self.ahead.len() as u64);
+        self.ahead =
+            skipped.map(|skipped| self.ahead.slice(skipped as usize..)).unwrap_or_default();
         self.position = position;
         Ok(position)
     }
 }
 
-/// Streams a byte range chunk by chunk, reading on background threads on demand. Ends after the first error.
+/// Streams a byte range chunk by chunk, reading on background threads on demand. Ends after the
+/// first error.
 pub fn stream(
     store: ChunkStore,
     manifest: Manifest,
@@ -172,7 +185,11 @@ pub fn stream(
 }
 
 /// All bytes of a short file, for tests and for lists that are kept as files.
-pub fn read_all(store: &ChunkStore, manifest: &Manifest, length_max: u64) -> Result<Vec<u8>, Error> {
+pub fn read_all(
+    store: &ChunkStore,
+    manifest: &Manifest,
+    length_max: u64,
+) -> Result<Vec<u8>, Error> {
     if manifest.length > length_max {
         return Err(Error::OutOfRange { start: 0, end: manifest.length, length: length_max });
     }
@@ -184,8 +201,9 @@ pub fn read_all(store: &ChunkStore, manifest: &Manifest, length_max: u64) -> Res
     Ok(out)
 }
 
-/// Calls `each` with every chunk that the manifest needs, including list nodes. Used for garbage collection and replication. Fails if a
-/// list node is missing, because its children are then unknown.
+/// Calls `each` with every chunk that the manifest needs, including list nodes. Used for garbage
+/// collection and replication. Fails if a list node is missing, because its children are then
+/// unknown.
 pub fn references(
     store: &ChunkStore,
     manifest: &Manifest,

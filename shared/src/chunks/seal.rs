@@ -5,9 +5,10 @@
 //! [whole u8][version u8][0 u16][magic 8 bytes]          integers little-endian
 //! ```
 //!
-//! The trailer lets a reader verify a chunk file from its id alone: the unit hashes must combine to the id, and each unit must match its
-//! hash at the trailer's offset. A wrong offset, length or hash can only cause a mismatch. The data come first, so that a file of one chunk
-//! can be created as a reflink.
+//! The trailer lets a reader verify a chunk file from its id alone: the unit hashes must combine to
+//! the id, and each unit must match its hash at the trailer's offset. A wrong offset, length or
+//! hash can only cause a mismatch. The data come first, so that a file of one chunk can be created
+//! as a reflink.
 
 use super::tree::{self, CHUNK, ChunkId, Position, UNIT};
 
@@ -65,8 +66,8 @@ impl Seal {
         out
     }
 
-    /// Decodes the trailer from `tail`, the end of a chunk file of `file_length` bytes, and checks that the unit hashes combine to `id`.
-    /// [`Seal::check_unit`] verifies the units themselves.
+    /// Decodes the trailer from `tail`, the end of a chunk file of `file_length` bytes, and checks
+    /// that the unit hashes combine to `id`. [`Seal::check_unit`] verifies the units themselves.
     pub fn decode(id: ChunkId, tail: &[u8], file_length: u64) -> Result<Seal, &'static str> {
         let (before, fixed) = tail.split_last_chunk::<FIXED>().ok_or("shorter than a trailer")?;
         let (offset, rest) = fixed.split_first_chunk::<8>().ok_or("shorter than a trailer")?;
@@ -142,8 +143,10 @@ mod tests {
                 let mut bad = tail.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
                 if let Ok(seal) = Seal::decode(id, &bad, file_length) {
-                    // A trailer with a corrupted offset still decodes, so verifying the units must fail.
-                    let fits = (0..seal.units.len()).all(|i| seal.check_unit(i, &data[seal.unit_range(i)]));
+                    // A trailer with a corrupted offset still decodes, so verifying the units must
+                    // fail.
+                    let fits = (0..seal.units.len())
+                        .all(|i| seal.check_unit(i, &data[seal.unit_range(i)]));
                     assert!(!fits, "bit {bit} of length {length}");
                 }
             }

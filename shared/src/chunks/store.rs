@@ -6,8 +6,8 @@
 //!   <root>/damaged/               chunks that failed verification, for a person to look at
 //! ```
 //!
-//! Calls block; asynchronous callers use [`super::write::Upload`] and [`super::read`], which work on other threads. The store keeps no
-//! index: the folder is the only record of the stored chunks.
+//! Calls block; asynchronous callers use [`super::write::Upload`] and [`super::read`], which work
+//! on other threads. The store keeps no index: the folder is the only record of the stored chunks.
 
 use super::borrowed::Borrowed;
 use super::seal::{self, Seal};
@@ -31,7 +31,8 @@ use tokio::sync::Notify;
 const COMPARED_BYTES: usize = 64 * 1024;
 /// The maximum number of chunk files that are synced together. Limits a writer's open files.
 const GROUP: usize = 32;
-/// The number of threads that sync one group. File systems merge concurrent syncs into few journal commits.
+/// The number of threads that sync one group. File systems merge concurrent syncs into few journal
+/// commits.
 const FLUSH_THREADS: usize = 4;
 
 /// A source for chunks that are missing locally.
@@ -69,14 +70,16 @@ pub(super) struct Inner {
     pub(super) borrowed: Borrowed,
 }
 
-/// The start times of the live [`Hold`] guards, oldest first. A guard's owner may use chunks that no record refers to yet.
+/// The start times of the live [`Hold`] guards, oldest first. A guard's owner may use chunks that
+/// no record refers to yet.
 #[derive(Debug, Default)]
 struct Holds {
     next: u64,
     open: BTreeMap<u64, Instant>,
 }
 
-/// Until dropped, protects the chunks written or reused since [`ChunkStore::hold`] from garbage collection.
+/// Until dropped, protects the chunks written or reused since [`ChunkStore::hold`] from garbage
+/// collection.
 #[derive(Debug)]
 pub struct Hold {
     inner: Arc<Inner>,
@@ -136,10 +139,12 @@ impl ChunkStore {
 
     /// Whether a chunk store exists at `root`.
     pub fn is_at(root: &Path) -> bool {
-        root.ends_with("chunks") && ["chunks", "damaged"].iter().all(|part| root.join(part).is_dir())
+        root.ends_with("chunks")
+            && ["chunks", "damaged"].iter().all(|part| root.join(part).is_dir())
     }
 
-    /// Returns a handle whose reads fetch missing or damaged chunks from `elsewhere`, and store them if possible.
+    /// Returns a handle whose reads fetch missing or damaged chunks from `elsewhere`, and store
+    /// them if possible.
     pub fn with_elsewhere(&self, elsewhere: Arc<dyn Elsewhere>) -> ChunkStore {
         ChunkStore { elsewhere: Some(elsewhere), ..self.clone() }
     }
@@ -150,7 +155,8 @@ impl ChunkStore {
         ChunkStore { keeps_fetched: false, ..self.clone() }
     }
 
-    /// Returns a handle whose durable write batches ([`Group`]) check `room` before they write a chunk.
+    /// Returns a handle whose durable write batches ([`Group`]) check `room` before they write a
+    /// chunk.
     #[must_use]
     pub fn with_room(self, room: Arc<dyn Room>) -> ChunkStore {
         ChunkStore { room: Some(room), ..self }
@@ -178,7 +184,8 @@ impl ChunkStore {
             }
             result => result,
         };
-        if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(elsewhere)) = (&result, &self.elsewhere)
+        if let (Err(Error::Missing(_) | Error::Damaged { .. }), Some(elsewhere)) =
+            (&result, &self.elsewhere)
             && let Some((bytes, seal)) = elsewhere.fetch(id)
         {
             if self.keeps_fetched
@@ -195,7 +202,8 @@ impl ChunkStore {
         result
     }
 
-    /// Fetches and stores a missing or damaged chunk, for callers that need its file and not just its bytes.
+    /// Fetches and stores a missing or damaged chunk, for callers that need its file and not just
+    /// its bytes.
     pub fn bring(&self, id: ChunkId) -> Result<(), Error> {
         let mut group = self.group();
         group.bring(id)?;
@@ -236,7 +244,8 @@ impl ChunkStore {
         self.reading(id, read, |bytes, seal| Ok((bytes, seal)))
     }
 
-    /// Reads a range of a chunk, verifying only the units that overlap it. `range` must lie within the chunk.
+    /// Reads a range of a chunk, verifying only the units that overlap it. `range` must lie within
+    /// the chunk.
     pub fn read_range(&self, id: ChunkId, range: Range<usize>) -> Result<Vec<u8>, Error> {
         let read = || {
             if let Some((bytes, _)) = self.inner.borrowed.read(id, Some(range.clone()))? {
@@ -262,7 +271,8 @@ impl ChunkStore {
         let file_length = file.metadata().map_err(Error::io("reading a chunk"))?.len();
         let tail_length = file_length.min(seal::MAX as u64);
         let mut tail = vec![0; tail_length as usize];
-        read_at(file, &mut tail, file_length - tail_length).map_err(Error::io("reading a chunk"))?;
+        read_at(file, &mut tail, file_length - tail_length)
+            .map_err(Error::io("reading a chunk"))?;
         Seal::decode(id, &tail, file_length).map_err(|why| self.damaged(id, why))
     }
 
@@ -277,7 +287,8 @@ impl ChunkStore {
         bytes.ok_or_else(|| self.damaged(id, "a unit does not have its value"))
     }
 
-    /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good copy.
+    /// Moves a chunk that failed verification to `damaged/`, so that a later write can store a good
+    /// copy.
     fn damaged(&self, id: ChunkId, why: &'static str) -> Error {
         let _names = self.inner.names.lock();
         // Check again, because a writer may have just replaced the chunk with a good copy.
@@ -305,7 +316,9 @@ impl ChunkStore {
         let entries = fs::read_dir(self.folder(byte)).map_err(Error::io("listing chunks"))?;
         for entry in entries {
             let entry = entry.map_err(Error::io("listing chunks"))?;
-            let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+            let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+                continue;
+            };
             // Skip a chunk that was removed during the listing.
             let Ok(metadata) = entry.metadata() else { continue };
             if let Ok(written) = metadata.modified() {
@@ -315,8 +328,9 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Protects chunks that are written or reused from now on from garbage collection. A caller that will make a record refer to chunks
-    /// keeps the hold until that change is acknowledged or has failed.
+    /// Protects chunks that are written or reused from now on from garbage collection. A caller
+    /// that will make a record refer to chunks keeps the hold until that change is acknowledged or
+    /// has failed.
     #[expect(
         clippy::disallowed_methods,
         reason = "holds are compared with one another and with their age only"
@@ -335,7 +349,8 @@ impl ChunkStore {
         self.inner.holds.lock().open.first_key_value().map(|(_, since)| since.elapsed())
     }
 
-    /// Waits until a chunk is refused for lack of disk space. A refusal since the last call counts too.
+    /// Waits until a chunk is refused for lack of disk space. A refusal since the last call counts
+    /// too.
     pub async fn refused(&self) {
         self.inner.refused.notified().await;
     }
@@ -345,7 +360,8 @@ impl ChunkStore {
         fs::read_dir(self.inner.root.join("damaged")).map_or(0, |entries| entries.count() as u64)
     }
 
-    /// Removes a chunk if it was last written before `before`. A writer that reuses a chunk refreshes that time.
+    /// Removes a chunk if it was last written before `before`. A writer that reuses a chunk
+    /// refreshes that time.
     pub fn remove_older(&self, id: ChunkId, before: SystemTime) -> Result<bool, Error> {
         let _names = self.inner.names.lock();
         let path = self.path(id);
@@ -372,8 +388,9 @@ impl ChunkStore {
         Group { store: self.clone(), durable: true, pending: Vec::new(), folders: BTreeSet::new() }
     }
 
-    /// Like [`ChunkStore::group`], but without syncing, for a cache of chunks that are durable elsewhere. A chunk that a crash corrupts
-    /// fails verification on the next read, and is fetched again.
+    /// Like [`ChunkStore::group`], but without syncing, for a cache of chunks that are durable
+    /// elsewhere. A chunk that a crash corrupts fails verification on the next read, and is fetched
+    /// again.
     pub fn cache_group(&self) -> Group {
         Group { durable: false, ..self.group() }
     }
@@ -407,7 +424,11 @@ pub(super) fn read_units(
 }
 
 fn out_of_range(range: &Range<usize>, seal: &Seal) -> Error {
-    Error::OutOfRange { start: range.start as u64, end: range.end as u64, length: seal.length as u64 }
+    Error::OutOfRange {
+        start: range.start as u64,
+        end: range.end as u64,
+        length: seal.length as u64,
+    }
 }
 
 /// Whether a read error means that the disk or file system has lost the data.
@@ -447,8 +468,8 @@ fn sync_folder(path: &Path) -> Result<(), Error> {
     File::open(path).and_then(|folder| folder.sync_all()).map_err(Error::io("flushing a folder"))
 }
 
-/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group leaves unreferenced chunks for garbage
-/// collection.
+/// A batch of chunk writes. They are not durable until [`Group::commit`] returns; a dropped group
+/// leaves unreferenced chunks for garbage collection.
 #[derive(Debug)]
 pub struct Group {
     store: ChunkStore,
@@ -497,7 +518,12 @@ impl Group {
     }
 
     /// Like [`Group::add_sealed`], for bytes that are split into units.
-    pub fn add_units(&mut self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> Result<(), Error> {
+    pub fn add_units(
+        &mut self,
+        id: ChunkId,
+        seal: &Seal,
+        units: &[impl AsRef<[u8]>],
+    ) -> Result<(), Error> {
         self.folders.insert(id.0[0]);
         let is_on_its_way = self.pending.iter().any(|pending| pending.id == id);
         if is_on_its_way || (self.is_whole(id, seal, units) && self.renew(id, seal)) {
@@ -506,7 +532,8 @@ impl Group {
         self.write(id, seal, units)
     }
 
-    /// Whether the stored chunk has exactly these bytes. If not, the caller overwrites the chunk with these verified bytes.
+    /// Whether the stored chunk has exactly these bytes. If not, the caller overwrites the chunk
+    /// with these verified bytes.
     fn is_whole(&self, id: ChunkId, seal: &Seal, units: &[impl AsRef<[u8]>]) -> bool {
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
@@ -539,7 +566,9 @@ impl Group {
         let mut pending = Pending { id, path, file: Some(file) };
         if let Some(file) = &mut pending.file {
             for unit in units {
-                SparseWriter(file).write_all(unit.as_ref()).map_err(Error::io("writing a chunk"))?;
+                SparseWriter(file)
+                    .write_all(unit.as_ref())
+                    .map_err(Error::io("writing a chunk"))?;
             }
             file.write_all(&seal.encode()).map_err(Error::io("writing a chunk"))?;
         }
@@ -550,8 +579,8 @@ impl Group {
         Ok(())
     }
 
-    /// Adds an already stored chunk to the group, and returns its trailer. The chunk is durable after the commit, and safe from garbage
-    /// collection for the grace period.
+    /// Adds an already stored chunk to the group, and returns its trailer. The chunk is durable
+    /// after the commit, and safe from garbage collection for the grace period.
     pub fn adopt(&mut self, id: ChunkId) -> Result<Seal, Error> {
         let seal = self.store.seal(id)?;
         if self.renew(id, &seal) {
@@ -562,13 +591,16 @@ impl Group {
         }
     }
 
-    /// Refreshes a chunk's modification time, to protect it from garbage collection. Returns whether the chunk is stored.
+    /// Refreshes a chunk's modification time, to protect it from garbage collection. Returns
+    /// whether the chunk is stored.
     #[expect(
         clippy::disallowed_methods,
-        reason = "a renewed chunk takes the time the file system would give to a new one; only the collector's grace period compares it"
+        reason = "a renewed chunk takes the time the file system would give to a new one; only \
+                  the collector's grace period compares it"
     )]
     fn renew(&self, id: ChunkId, seal: &Seal) -> bool {
-        // Accept a borrowed chunk only for a cache, since it is not durable. It needs no refresh: garbage collection does not see it.
+        // Accept a borrowed chunk only for a cache, since it is not durable. It needs no refresh:
+        // garbage collection does not see it.
         if !self.durable && self.store.inner.borrowed.contains(id) {
             return true;
         }
@@ -601,7 +633,9 @@ impl Group {
                 .chunks(share)
                 .map(|part| scope.spawn(|| part.iter().try_for_each(Pending::flush)))
                 .collect();
-            flushers.into_iter().try_for_each(|flusher| flusher.join().unwrap_or(Err(Error::Stopped)))
+            flushers
+                .into_iter()
+                .try_for_each(|flusher| flusher.join().unwrap_or(Err(Error::Stopped)))
         })
     }
 

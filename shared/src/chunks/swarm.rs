@@ -52,7 +52,8 @@ impl From<io::Error> for Leave {
 #[derive(Debug)]
 pub struct Puller<S> {
     stream: S,
-    /// The task's file. Chunks that this file expects are written into it instead of into the store's folder.
+    /// The task's file. Chunks that this file expects are written into it instead of into the
+    /// store's folder.
     target: Option<Arc<Target>>,
     /// The write of the previous chunk, which runs while the next chunk arrives.
     keeping: Option<JoinHandle<Result<(), Error>>>,
@@ -70,8 +71,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Puller<S> {
         self.stream
     }
 
-    /// Pulls the missing chunks into the cache, in order, and calls `arrived` with the length of each. After an error the received chunks
-    /// are kept, but the stream is unusable.
+    /// Pulls the missing chunks into the cache, in order, and calls `arrived` with the length of
+    /// each. After an error the received chunks are kept, but the stream is unusable.
     pub async fn pull(
         &mut self,
         store: &ChunkStore,
@@ -189,7 +190,12 @@ impl Marks {
     }
 }
 
-fn keep(store: &ChunkStore, target: Option<&Target>, id: ChunkId, chunk: &Partial) -> Result<(), Error> {
+fn keep(
+    store: &ChunkStore,
+    target: Option<&Target>,
+    id: ChunkId,
+    chunk: &Partial,
+) -> Result<(), Error> {
     let units = chunk.whole().ok_or(Error::Protocol)?;
     if let Some(target) = target
         && target.place(store, id, &chunk.seal, &units)?
@@ -201,8 +207,8 @@ fn keep(store: &ChunkStore, target: Option<&Target>, id: ChunkId, chunk: &Partia
     Ok(group.commit()?)
 }
 
-/// Serves chunk requests until the peer ends the conversation. `first` is a request that was read already. While `gives` returns false, no
-/// chunk is served.
+/// Serves chunk requests until the peer ends the conversation. `first` is a request that was read
+/// already. While `gives` returns false, no chunk is served.
 pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     store: &ChunkStore,
@@ -224,7 +230,11 @@ pub async fn serve_pulls<S: AsyncRead + AsyncWrite + Unpin>(
             Request::Pull { .. } if !gives() => data::send(stream, &Response::Missing).await?,
             Request::Pull { id } => send_chunk(stream, store, arriving, limit, id).await?,
             _ => {
-                data::send(stream, &Response::Invalid("only chunks can be asked for here".to_owned())).await?
+                data::send(
+                    stream,
+                    &Response::Invalid("only chunks can be asked for here".to_owned()),
+                )
+                .await?
             }
         }
         stream.flush().await?;
@@ -273,7 +283,8 @@ async fn send_chunk<S: AsyncWrite + Unpin>(
     }
 }
 
-/// Sends a unit in one write, using `frame` as the buffer. Each write becomes a multiplexer frame, which costs more than the copy.
+/// Sends a unit in one write, using `frame` as the buffer. Each write becomes a multiplexer frame,
+/// which costs more than the copy.
 async fn send_unit<S: AsyncWrite + Unpin>(
     stream: &mut S,
     unit: &[u8],
@@ -309,7 +320,8 @@ async fn pass_on<S: AsyncWrite + Unpin>(
     chunk: &Partial,
 ) -> Result<(), StreamError> {
     let seal = &chunk.seal;
-    data::send(stream, &Response::Chunk { length: seal.length as u32, trailer: seal.encode() }).await?;
+    data::send(stream, &Response::Chunk { length: seal.length as u32, trailer: seal.encode() })
+        .await?;
     let mut units = chunk.watch();
     let mut frame = Vec::new();
     for index in 0..seal.units.len() {
@@ -317,7 +329,11 @@ async fn pass_on<S: AsyncWrite + Unpin>(
             match *units.borrow_and_update() {
                 Some(units) if units > index => break,
                 Some(_) => {}
-                None => return Err(io::Error::other("the chunk that was passed on came to nothing").into()),
+                None => {
+                    return Err(
+                        io::Error::other("the chunk that was passed on came to nothing").into()
+                    );
+                }
             }
             // Flush, so that the peer gets each unit as soon as it arrives here.
             stream.flush().await?;

@@ -58,7 +58,11 @@ fn files_come_back_and_are_named_by_their_hash() {
         let manifest = put(&store, &data);
         assert_eq!(manifest.length, size as u64);
         assert!(manifest.is_plausible());
-        assert_eq!(manifest.content_id(), Some(ChunkId(*blake3::hash(&data).as_bytes())), "size {size}");
+        assert_eq!(
+            manifest.content_id(),
+            Some(ChunkId(*blake3::hash(&data).as_bytes())),
+            "size {size}"
+        );
         assert_eq!(read::read_all(&store, &manifest, u64::MAX).unwrap(), data);
         let expected = match size {
             0 => 0,
@@ -136,7 +140,8 @@ fn a_flipped_bit_is_an_error_is_moved_aside_and_heals_by_writing_again() {
         let mut bad = good.clone();
         bad[place] ^= 0x10;
         std::fs::write(&path, &bad).unwrap();
-        let error = read::read_all(&store, &manifest, u64::MAX).map(|bytes| bytes.len()).unwrap_err();
+        let error =
+            read::read_all(&store, &manifest, u64::MAX).map(|bytes| bytes.len()).unwrap_err();
         assert!(matches!(error, Error::Damaged { .. }), "byte {place}: {error}");
         assert!(!store.contains(manifest.root), "byte {place}");
         assert!(folder.path().join("damaged").join(manifest.root.to_string()).exists());
@@ -176,7 +181,10 @@ fn what_the_disk_cannot_read_is_damaged_and_heals_from_elsewhere() {
         let id = put(&store, &data).root;
         put(&other, &data);
         store::READ_FAULT.set(Some(Errno::MFILE));
-        assert!(matches!(store.read(id), Err(Error::Io { .. })) && store.contains(id), "says nothing of it");
+        assert!(
+            matches!(store.read(id), Err(Error::Io { .. })) && store.contains(id),
+            "says nothing of it"
+        );
         store::READ_FAULT.set(Some(fault));
         assert!(matches!(store.read(id), Err(Error::Damaged { .. })), "{fault}");
         assert!(!store.contains(id) && store.damaged_count() == 1);
@@ -209,7 +217,8 @@ fn without_room_nothing_is_written_and_what_lies_elsewhere_is_read() {
     assert!(read::read_all(&store, &manifest, u64::MAX).unwrap() == data);
     let (top, _) = manifest.list().unwrap();
     assert!(
-        store.seal(top).is_ok() && matches!(store.read_range(top, 0..CHUNK), Err(Error::OutOfRange { .. }))
+        store.seal(top).is_ok()
+            && matches!(store.read_range(top, 0..CHUNK), Err(Error::OutOfRange { .. }))
     );
     assert!(matches!(store.bring(top), Err(Error::Full(_))), "who needs it here is told");
     assert_eq!(count(&store), 0);
@@ -284,7 +293,8 @@ fn composing_keeps_content() {
         &[100; 2000],
     ];
     for sizes in cases {
-        let blocks: Vec<_> = sizes.iter().enumerate().map(|(i, size)| bytes(*size, i as u64)).collect();
+        let blocks: Vec<_> =
+            sizes.iter().enumerate().map(|(i, size)| bytes(*size, i as u64)).collect();
         let parts: Vec<_> = blocks.iter().map(|block| Part::whole(put(&store, block))).collect();
         let manifest = compose(&store, &parts).unwrap();
         let expected = blocks.concat();
@@ -296,8 +306,10 @@ fn composing_keeps_content() {
         // Split the file at a block boundary and compose the parts in reverse order.
         if let [first, second] = sizes {
             let edge = *first as u64;
-            let swapped =
-                [Part { manifest, range: edge..manifest.length }, Part { manifest, range: 0..edge }];
+            let swapped = [
+                Part { manifest, range: edge..manifest.length },
+                Part { manifest, range: 0..edge },
+            ];
             let again = compose(&store, &swapped).unwrap();
             let found = read::read_all(&store, &again, u64::MAX).unwrap();
             assert!(found == [&expected[*first..*first + *second], &expected[..*first]].concat());
@@ -339,7 +351,8 @@ async fn uploads_and_streams_agree_with_the_blocking_forms() {
         let (manifest, tap) = upload.finish().await.unwrap();
         assert_eq!(tap.0, size as u64);
         assert_eq!(manifest, put(&store, &data));
-        let parts: Vec<_> = read::stream(store.clone(), manifest, 0..manifest.length).collect().await;
+        let parts: Vec<_> =
+            read::stream(store.clone(), manifest, 0..manifest.length).collect().await;
         let found: Vec<u8> = parts.into_iter().flat_map(|part| part.unwrap().to_vec()).collect();
         assert!(found == data, "size {size}");
     }

@@ -1,7 +1,8 @@
 //! Splits a stream of bytes into chunks, in bounded memory.
 //!
-//! [`FileWriter`] blocks; [`Upload`] is its asynchronous form: one buffer fills while the chunk before it is hashed
-//! and written on another thread, so a slow disk slows the sender down and an upload holds about three chunks.
+//! [`FileWriter`] blocks; [`Upload`] is its asynchronous form: one buffer fills while the chunk
+//! before it is hashed and written on another thread, so a slow disk slows the sender down and an
+//! upload holds about three chunks.
 
 use super::list::{Builder, Entry};
 use super::manifest::{Manifest, Tree};
@@ -10,7 +11,8 @@ use super::tree::{CHUNK, ChunkId, Folder, Position};
 use super::{ChunkStore, Error};
 use tokio::task::JoinHandle;
 
-/// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5 hash.
+/// Observes all bytes of a file in order, on the hashing thread, for example to compute an MD5
+/// hash.
 pub trait Tap: Send + 'static {
     fn data(&mut self, bytes: &[u8]);
 }
@@ -47,7 +49,12 @@ pub struct FileWriter<T, S = Group> {
 
 impl<T: Tap> FileWriter<T> {
     pub fn new(store: &ChunkStore, tap: T) -> FileWriter<T> {
-        FileWriter { group: store.group(), list: Builder::default(), folder: Folder::default(), tap }
+        FileWriter {
+            group: store.group(),
+            list: Builder::default(),
+            folder: Folder::default(),
+            tap,
+        }
     }
 
     /// As [`FileWriter::new`], but nothing is flushed: see [`ChunkStore::cache_group`].
@@ -92,8 +99,10 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
         let group = &mut self.group;
         let top = self.list.finish(&mut |node: Vec<u8>| group.add(&node, Position::Whole))?;
         self.group.commit()?;
-        // The fallbacks are never used: at least one chunk was pushed, so the top node and the root hash exist.
-        let ((top, depth), Some(root)) = (top.unwrap_or((ChunkId([0; 32]), 0)), self.folder.root()) else {
+        // The fallbacks are never used: at least one chunk was pushed, so the top node and the root
+        // hash exist.
+        let ((top, depth), Some(root)) = (top.unwrap_or((ChunkId([0; 32]), 0)), self.folder.root())
+        else {
             return Err(Error::Stopped);
         };
         Ok((Manifest { length, root, tree: Tree::List { top, depth } }, self.tap))
@@ -106,7 +115,8 @@ impl<T: Tap, S: ChunkSink> FileWriter<T, S> {
         loop {
             let wanted = (CHUNK + 1 - buffer.len()) as u64;
             let mut limited = std::io::Read::take(&mut reader, wanted);
-            std::io::Read::read_to_end(&mut limited, &mut buffer).map_err(Error::io("reading the source"))?;
+            std::io::Read::read_to_end(&mut limited, &mut buffer)
+                .map_err(Error::io("reading the source"))?;
             if buffer.len() <= CHUNK {
                 return self.finish(&buffer);
             }
@@ -125,7 +135,12 @@ pub struct ChunkWriter<S> {
 
 impl<S: ChunkSink> ChunkWriter<S> {
     pub fn new(sink: S) -> ChunkWriter<S> {
-        let writer = FileWriter { group: sink, list: Builder::default(), folder: Folder::default(), tap: () };
+        let writer = FileWriter {
+            group: sink,
+            list: Builder::default(),
+            folder: Folder::default(),
+            tap: (),
+        };
         ChunkWriter { writer, buffer: Vec::new() }
     }
 
@@ -136,7 +151,8 @@ impl<S: ChunkSink> ChunkWriter<S> {
 
 impl<S: ChunkSink> std::io::Write for ChunkWriter<S> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        // A full chunk waits for the next byte, because the last chunk of a file is hashed differently.
+        // A full chunk waits for the next byte, because the last chunk of a file is hashed
+        // differently.
         if self.buffer.len() == CHUNK && !bytes.is_empty() {
             self.writer.full_chunk(&self.buffer).map_err(std::io::Error::other)?;
             self.buffer.clear();
@@ -152,7 +168,8 @@ impl<S: ChunkSink> std::io::Write for ChunkWriter<S> {
     }
 }
 
-/// An asynchronous writer of one file. Dropped before [`Upload::finish`], it leaves only unreferenced chunks.
+/// An asynchronous writer of one file. Dropped before [`Upload::finish`], it leaves only
+/// unreferenced chunks.
 #[derive(Debug)]
 pub struct Upload<T: Tap> {
     /// The writer, unless another thread is using it.
@@ -210,6 +227,8 @@ impl<T: Tap> Upload<T> {
     pub async fn finish(mut self) -> Result<(Manifest, T), Error> {
         let writer = self.writer().await?;
         let last = std::mem::take(&mut self.buffer);
-        tokio::task::spawn_blocking(move || writer.finish(&last)).await.map_err(|_| Error::Stopped)?
+        tokio::task::spawn_blocking(move || writer.finish(&last))
+            .await
+            .map_err(|_| Error::Stopped)?
     }
 }

@@ -1,4 +1,5 @@
-//! The archive format of a file tree: the files' contents in index order, then the index, then the index's length in eight bytes.
+//! The archive format of a file tree: the files' contents in index order, then the index, then the
+//! index's length in eight bytes.
 //!
 //! The index comes last, so that a writer reads each file once.
 
@@ -49,11 +50,14 @@ pub fn extract(
     }
 }
 
-/// Returns the index of a tree that a user has sent; `None` if the blob is no longer the tree with this id.
+/// Returns the index of a tree that a user has sent; `None` if the blob is no longer the tree with
+/// this id.
 pub fn open_sent(tree: &mut (impl Read + Seek), id: &str) -> io::Result<Option<Index>> {
     match open(tree) {
         Ok((index, found)) => Ok((found == id).then_some(index)),
-        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput) => {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput) =>
+        {
             Ok(None)
         }
         Err(error) => Err(error),

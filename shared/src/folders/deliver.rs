@@ -1,7 +1,9 @@
-//! Delivers one result to a folder: carries out its [plan](super::plan) in a safe order, keeps the ledger, and reports. Pure.
+//! Delivers one result to a folder: carries out its [plan](super::plan) in a safe order, keeps the
+//! ledger, and reports. Pure.
 //!
-//! The same code changes the user's folder ([`super::write_back`]) and the folder that a later task starts with ([`super::memory`]), so
-//! both get the same versions. Delivering a result twice loses nothing, so an interrupted delivery is simply repeated.
+//! The same code changes the user's folder ([`super::write_back`]) and the folder that a later task
+//! starts with ([`super::memory`]), so both get the same versions. Delivering a result twice loses
+//! nothing, so an interrupted delivery is simply repeated.
 
 use super::WITH_FOLDERS;
 use super::index::{Entry, Index, join};
@@ -19,8 +21,8 @@ pub type Item<'a> = (&'a Entry, u64);
 
 /// A folder that receives one result.
 ///
-/// A method that returns `false` or `None` has changed nothing: the path is obstructed, or has changed since [`Destination::look`].
-/// An error stops the delivery, as a full disk does.
+/// A method that returns `false` or `None` has changed nothing: the path is obstructed, or has
+/// changed since [`Destination::look`]. An error stops the delivery, as a full disk does.
 pub trait Destination {
     fn look(&mut self, path: &[u8]) -> io::Result<Found>;
     /// Creates the entry, in place of a file or an empty folder.
@@ -29,7 +31,8 @@ pub trait Destination {
     fn remove(&mut self, path: &[u8]) -> io::Result<bool>;
     /// Gives a path that has the entry's content the entry's time and mode, as far as the user may.
     fn adjust(&mut self, entry: &Entry, mode: ModeChange);
-    /// Appends what the file lacks of the entry, which begins at offset `from` of the file. The bytes that both have must be equal.
+    /// Appends what the file lacks of the entry, which begins at offset `from` of the file. The
+    /// bytes that both have must be equal.
     fn extend(&mut self, item: Item, from: u64) -> io::Result<Option<Extension>>;
     /// Saves the task's version under `name` among the conflicts, and returns its path.
     fn keep_aside(&mut self, name: &[u8], item: Item) -> io::Result<Vec<u8>>;
@@ -62,7 +65,11 @@ impl Arrival<'_> {
     }
 }
 
-pub fn deliver(folder: &mut impl Destination, ledger: &mut Ledger, arrival: Arrival) -> io::Result<Delivery> {
+pub fn deliver(
+    folder: &mut impl Destination,
+    ledger: &mut Ledger,
+    arrival: Arrival,
+) -> io::Result<Delivery> {
     let items: Vec<Item> = arrival.index.with_offsets().collect();
     let (inside, outside) = items.split_at(arrival.index.entries.len());
     let mut courier = Courier { folder, ledger, arrival, report: Delivery::default() };
@@ -94,11 +101,13 @@ struct Courier<'a, D> {
 }
 
 impl<D: Destination> Courier<'_, D> {
-    /// Appends new lines to an output file that an earlier piece began. Returns false for any other entry.
+    /// Appends new lines to an output file that an earlier piece began. Returns false for any other
+    /// entry.
     fn continue_output(&mut self, item @ (entry, _): Item) -> io::Result<bool> {
         let Some(from) = entry.log_from else { return Ok(false) };
         let record = self.ledger.get(&entry.path).cloned();
-        let is_own = record.as_ref().is_some_and(|record| record.author == self.arrival.origin.author);
+        let is_own =
+            record.as_ref().is_some_and(|record| record.author == self.arrival.origin.author);
         if from == 0 && !(is_own && self.arrival.kind() == ResultKind::Output) {
             return Ok(false);
         }
@@ -108,13 +117,15 @@ impl<D: Destination> Courier<'_, D> {
 
         let Some(extension) = self.folder.extend(item, from)? else { return Ok(from > 0) };
         if let Some(record) = record.filter(|record| record.version == extension.before) {
-            self.ledger.set(&entry.path, Some(DeliveryRecord { version: extension.after, ..record }));
+            self.ledger
+                .set(&entry.path, Some(DeliveryRecord { version: extension.after, ..record }));
         }
         Ok(true)
     }
 
     fn keep_outside_files(&mut self, items: &[Item]) -> io::Result<()> {
-        for item in items.iter().filter(|(entry, _)| entry.content.is_some() && !entry.is_folder()) {
+        for item in items.iter().filter(|(entry, _)| entry.content.is_some() && !entry.is_folder())
+        {
             match item.0.path.strip_prefix(&join(WITH_FOLDERS, b"")[..]) {
                 Some(path) => {
                     let place = self.folder.keep_aside(&join(b"with", path), *item)?;
@@ -129,8 +140,8 @@ impl<D: Destination> Courier<'_, D> {
         Ok(())
     }
 
-    /// Writes before it removes, so that a full disk or a crash cannot take a moved file. Empty files come after the others, because
-    /// they often mark work as done.
+    /// Writes before it removes, so that a full disk or a crash cannot take a moved file. Empty
+    /// files come after the others, because they often mark work as done.
     fn carry_out(&mut self, changes: &DeliveryPlan) -> io::Result<()> {
         let (last, mut first): (Vec<_>, Vec<_>) =
             changes.values().partition(|change| change.is_removal() || change.replaces_folder());
@@ -147,7 +158,8 @@ impl<D: Destination> Courier<'_, D> {
             .collect();
         for change in last.iter().filter(|change| change.replaces_folder()) {
             let prefix = join(&change.entry.path, b"");
-            let in_the_way: Vec<_> = removals.extract_if(.., |path, _| path.starts_with(&prefix)).collect();
+            let in_the_way: Vec<_> =
+                removals.extract_if(.., |path, _| path.starts_with(&prefix)).collect();
             in_the_way.iter().rev().try_for_each(|(_, removal)| self.remove(removal))?;
             self.write(change)?;
             self.folder.sync()?;
@@ -164,7 +176,9 @@ impl<D: Destination> Courier<'_, D> {
         if self.arrival.kind().is_interim() || self.arrival.kind() == ResultKind::Late {
             return;
         }
-        for change in written.iter().rev().filter(|change| !matches!(change.verdict, Verdict::KeepAside(_))) {
+        for change in
+            written.iter().rev().filter(|change| !matches!(change.verdict, Verdict::KeepAside(_)))
+        {
             if change.mode != working_mode(change) {
                 self.folder.adjust(&change.entry, change.mode);
             }
@@ -209,8 +223,8 @@ impl<D: Destination> Courier<'_, D> {
 
         let author = &self.arrival.origin.author;
         let other = change.untouched.as_ref().map(|record| &record.author);
-        let is_sibling =
-            other.is_some_and(|other| other.is_of_same_job(author) && !other.is_of_same_task(author));
+        let is_sibling = other
+            .is_some_and(|other| other.is_of_same_job(author) && !other.is_of_same_task(author));
         if is_sibling && entry.length() > 0 && entry.base != entry.content {
             self.report.remarks.note(Remark::Duplicate, &entry.path);
         }
@@ -232,24 +246,31 @@ impl<D: Destination> Courier<'_, D> {
         }
     }
 
-    /// Appends to a file that is the beginning of the task's version, so that `tail -f` and TensorBoard keep reading it.
+    /// Appends to a file that is the beginning of the task's version, so that `tail -f` and
+    /// TensorBoard keep reading it.
     fn grow_in_place(&mut self, change: &PlannedChange) -> io::Result<bool> {
         let entry = &change.entry;
         let is_output = entry.is_output(self.arrival.kind());
         let may_grow = match (change.verdict, &change.untouched) {
             (Verdict::Apply | Verdict::Displace(_), Some(record)) if record.is_of_round => true,
             (Verdict::Apply | Verdict::Displace(_), _) => is_output,
-            // Without a record, only the content shows that earlier pieces of this output wrote the file.
+            // Without a record, only the content shows that earlier pieces of this output wrote the
+            // file.
             (Verdict::KeepAside(None), None) => is_output && !is_guarded(&entry.path),
             _ => false,
         };
 
-        let is_shorter = change.found.present().is_some_and(|here| here.content.length() < entry.length());
+        let is_shorter =
+            change.found.present().is_some_and(|here| here.content.length() < entry.length());
         Ok(may_grow && is_shorter && self.folder.extend((entry, change.offset), 0)?.is_some())
     }
 
-    /// Keeps the version here aside if the verdict asks for that. The inner error means that the version here stays.
-    fn make_way(&mut self, change: &PlannedChange) -> io::Result<Result<Displaced, Option<Remark>>> {
+    /// Keeps the version here aside if the verdict asks for that. The inner error means that the
+    /// version here stays.
+    fn make_way(
+        &mut self,
+        change: &PlannedChange,
+    ) -> io::Result<Result<Displaced, Option<Remark>>> {
         Ok(match change.verdict {
             Verdict::KeepAside(remark) => Err(remark),
             Verdict::Displace(remark) if !change.found.is_folder() => {
@@ -267,8 +288,11 @@ impl<D: Destination> Courier<'_, D> {
         }
         // A folder is saved with its files. An empty one matters only if the task created it.
         let entry = &change.entry;
-        let has_contents = || self.arrival.index.below(&entry.path).any(|below| below.content.is_some());
-        if entry.is_folder() && (entry.base == entry.content || change.found.is_folder() || has_contents()) {
+        let has_contents =
+            || self.arrival.index.below(&entry.path).any(|below| below.content.is_some());
+        if entry.is_folder()
+            && (entry.base == entry.content || change.found.is_folder() || has_contents())
+        {
             return Ok(());
         }
 
@@ -325,20 +349,27 @@ impl<D: Destination> Courier<'_, D> {
         let growing = if kind == ResultKind::Output { self.growing_version(change) } else { None };
         let version = growing.unwrap_or(DeliveredVersion::Hashed(content));
 
-        // A folder's time is that of its creation, which tells whether a snapshot could have contained it.
-        let created =
-            change.untouched.as_ref().filter(|record| record.version == version && entry.is_folder());
+        // A folder's time is that of its creation, which tells whether a snapshot could have
+        // contained it.
+        let created = change
+            .untouched
+            .as_ref()
+            .filter(|record| record.version == version && entry.is_folder());
         let delivered = created.map_or(self.arrival.now, |record| record.delivered);
-        let record = DeliveryRecord { author, version, mode: entry.mode, delivered, is_of_round, displaced };
+        let record =
+            DeliveryRecord { author, version, mode: entry.mode, delivered, is_of_round, displaced };
         self.ledger.set(&entry.path, Some(record));
     }
 
-    /// Asks the folder for the length and time of an output file that was just written, because file systems round times.
+    /// Asks the folder for the length and time of an output file that was just written, because
+    /// file systems round times.
     fn growing_version(&mut self, change: &PlannedChange) -> Option<DeliveredVersion> {
         change.entry.log_from?;
         let Ok(Found::Present(here)) = self.folder.look(&change.entry.path) else { return None };
-        let version =
-            DeliveredVersion::Growing { length: here.content.length(), modified_ns: here.modified_ns };
+        let version = DeliveredVersion::Growing {
+            length: here.content.length(),
+            modified_ns: here.modified_ns,
+        };
         (Some(here.content) == change.entry.content).then_some(version)
     }
 }

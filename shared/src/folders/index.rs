@@ -1,4 +1,5 @@
-//! The list of a tree's entries. An index that [`Index::decode`] accepts names nothing outside its folder.
+//! The list of a tree's entries. An index that [`Index::decode`] accepts names nothing outside its
+//! folder.
 
 use crate::protocol::codec;
 use crate::protocol::results::ResultKind;
@@ -38,7 +39,8 @@ pub struct Entry {
     pub modified_ns: i64,
     /// The entry's content when the task started. Set only in a task's result.
     pub base: Option<Content>,
-    /// The offset in the task's output file at which this content begins. Set only for output files in a task's result.
+    /// The offset in the task's output file at which this content begins. Set only for output files
+    /// in a task's result.
     pub log_from: Option<u64>,
 }
 
@@ -47,18 +49,20 @@ pub struct Index {
     /// The entries, ordered by path, so each folder comes before its contents.
     #[serde(deserialize_with = "bounded")]
     pub entries: Vec<Entry>,
-    /// The files that the task created in the home folder, and below [`super::WITH_FOLDERS`] those that it wrote in folders of `--with`.
-    /// Set only in a task's result.
+    /// The files that the task created in the home folder, and below [`super::WITH_FOLDERS`] those
+    /// that it wrote in folders of `--with`. Set only in a task's result.
     #[serde(deserialize_with = "bounded")]
     pub home: Vec<Entry>,
-    /// The job's other sent folders in which changes of the task are discarded. Set only in a task's result.
+    /// The job's other sent folders in which changes of the task are discarded. Set only in a
+    /// task's result.
     #[serde(deserialize_with = "bounded")]
     pub dropped: Vec<String>,
     /// Whether the task is still running. Its final result will contain these files again.
     pub is_interim: bool,
 }
 
-/// Deserialises a list with a limit on its length. A size limit is not enough: an empty entry is far larger in memory than encoded.
+/// Deserialises a list with a limit on its length. A size limit is not enough: an empty entry is
+/// far larger in memory than encoded.
 fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Vec<T>, D::Error> {
     struct List<T>(Vec<T>);
     impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
@@ -91,7 +95,9 @@ pub fn as_path(bytes: &[u8]) -> &Path {
 
 /// Divides a path into its folder, which may be empty, and its name.
 pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
-    path.iter().rposition(|byte| *byte == b'/').map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
+    path.iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
 }
 
 pub fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
@@ -127,7 +133,12 @@ impl Content {
         let mut buffer = [0; 64 * 1024];
         loop {
             match from.read(&mut buffer)? {
-                0 => return Ok(Content::File { length: hasher.count(), hash: hasher.finalize().into() }),
+                0 => {
+                    return Ok(Content::File {
+                        length: hasher.count(),
+                        hash: hasher.finalize().into(),
+                    });
+                }
                 count => {
                     hasher.update(&buffer[..count]);
                     to.write_all(&buffer[..count])?;
@@ -147,14 +158,20 @@ impl Entry {
         self.log_from.is_some() && !kind.is_round()
     }
 
-    /// Creates an entry, with a modification time only for a file. Each submission writes a marker file into the folder, so a folder's time
-    /// would make every snapshot differ.
+    /// Creates an entry, with a modification time only for a file. Each submission writes a marker
+    /// file into the folder, so a folder's time would make every snapshot differ.
     pub fn new(path: Vec<u8>, content: Content, found: &Metadata) -> Entry {
         let modified_ns = match content {
             Content::File { .. } => modified_ns(found),
             _ => 0,
         };
-        Entry { path, content: Some(content), mode: found.mode() & 0o777, modified_ns, ..Entry::default() }
+        Entry {
+            path,
+            content: Some(content),
+            mode: found.mode() & 0o777,
+            modified_ns,
+            ..Entry::default()
+        }
     }
 
     /// The size of the entry's content in the archive, in bytes.
@@ -187,7 +204,9 @@ impl Index {
         codec::encode_within(VERSION, self, BYTES_MAX)
             .ok()
             .filter(|_| self.entries.len() <= ENTRIES_MAX)
-            .ok_or_else(|| invalid(format!("{} files are too many for one folder", self.entries.len())))
+            .ok_or_else(|| {
+                invalid(format!("{} files are too many for one folder", self.entries.len()))
+            })
     }
 
     pub fn decode(bytes: &[u8]) -> io::Result<Index> {
@@ -211,7 +230,10 @@ impl Index {
                     && entry.mode <= 0o777
                     && !matches!(&entry.content, Some(Content::Link { target }) if !is_text(target, PATH_MAX));
                 if !is_sound {
-                    return Err(invalid(format!("a tree cannot have the entry {:?}", as_path(path))));
+                    return Err(invalid(format!(
+                        "a tree cannot have the entry {:?}",
+                        as_path(path)
+                    )));
                 }
                 folders.extend(entry.is_folder().then_some(path));
                 last = path;
@@ -221,7 +243,10 @@ impl Index {
     }
 
     pub fn get(&self, path: &[u8]) -> Option<&Entry> {
-        self.entries.binary_search_by(|entry| entry.path[..].cmp(path)).ok().map(|at| &self.entries[at])
+        self.entries
+            .binary_search_by(|entry| entry.path[..].cmp(path))
+            .ok()
+            .map(|at| &self.entries[at])
     }
 
     /// The entries at any depth below a folder.
@@ -231,7 +256,8 @@ impl Index {
         self.entries[first..].iter().take_while(move |entry| entry.path.starts_with(&prefix))
     }
 
-    /// The entries of the folder and then of the home folder, each with the offset of its content in the archive.
+    /// The entries of the folder and then of the home folder, each with the offset of its content
+    /// in the archive.
     pub fn with_offsets(&self) -> impl Iterator<Item = (&Entry, u64)> {
         self.entries.iter().chain(&self.home).scan(0_u64, |next, entry| {
             Some((entry, std::mem::replace(next, next.saturating_add(entry.length()))))

@@ -1,4 +1,5 @@
-//! The record of what Lote wrote into one folder, by which the [rule](super::rule) tells a task's file from the user's. Pure.
+//! The record of what Lote wrote into one folder, by which the [rule](super::rule) tells a task's
+//! file from the user's. Pure.
 
 use super::index::{Content, join};
 use super::rule::Present;
@@ -11,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     records: BTreeMap<Vec<u8>, DeliveryRecord>,
-    /// The paths that rounds of `--sync` wrote. Every delivery looks at them, and most folders have none.
+    /// The paths that rounds of `--sync` wrote. Every delivery looks at them, and most folders have
+    /// none.
     of_rounds: BTreeSet<Vec<u8>>,
     changed: BTreeSet<Vec<u8>>,
 }
@@ -24,9 +26,11 @@ pub struct DeliveryRecord {
     /// The mode in the task's view.
     pub mode: u32,
     pub delivered: Timestamp,
-    /// Whether a round of `--sync` created the path, so that a later delivery of the same attempt may undo that.
+    /// Whether a round of `--sync` created the path, so that a later delivery of the same attempt
+    /// may undo that.
     pub is_of_round: bool,
-    /// Why and where the attempt kept the previous version aside. The attempt's last delivery reports it.
+    /// Why and where the attempt kept the previous version aside. The attempt's last delivery
+    /// reports it.
     pub displaced: Option<(Remark, Vec<u8>)>,
 }
 
@@ -45,9 +49,10 @@ impl DeliveryRecord {
     pub fn describes(&self, present: &Present) -> bool {
         match (&self.version, &present.content) {
             (DeliveredVersion::Hashed(content), here) => content == here,
-            (DeliveredVersion::Growing { length, modified_ns }, Content::File { length: here, .. }) => {
-                length == here && *modified_ns == present.modified_ns
-            }
+            (
+                DeliveredVersion::Growing { length, modified_ns },
+                Content::File { length: here, .. },
+            ) => length == here && *modified_ns == present.modified_ns,
             (DeliveredVersion::Growing { .. }, _) => false,
         }
     }
@@ -84,7 +89,8 @@ impl Ledger {
 
     /// The paths that rounds of this attempt created.
     pub fn of_rounds(&self, author: &ResultAuthor) -> Vec<Vec<u8>> {
-        let is_authors = |path: &&Vec<u8>| self.get(path).is_some_and(|record| record.author == *author);
+        let is_authors =
+            |path: &&Vec<u8>| self.get(path).is_some_and(|record| record.author == *author);
         self.of_rounds.iter().filter(is_authors).cloned().collect()
     }
 

@@ -1,4 +1,5 @@
-//! A folder that exists only as a list. A worker delivers earlier results to it, to find the files with which a task starts. Pure.
+//! A folder that exists only as a list. A worker delivers earlier results to it, to find the files
+//! with which a task starts. Pure.
 
 use super::deliver::{Arrival, Destination, Extension, Item, deliver};
 use super::index::{Content, Entry, Index, join, split};
@@ -47,7 +48,9 @@ impl Merge {
     /// Notes the author of files that reached the user's folder before the snapshot was taken.
     pub fn note_delivered(&mut self, index: &Index, origin: &ResultOrigin) {
         for entry in index.entries.iter().filter(|entry| entry.base != entry.content) {
-            let Some(content) = self.snapshot.get(&entry.path).and_then(|sent| sent.content.clone()) else {
+            let Some(content) =
+                self.snapshot.get(&entry.path).and_then(|sent| sent.content.clone())
+            else {
                 continue;
             };
             if entry.content.as_ref() == Some(&content) && self.changed.insert(entry.path.clone()) {
@@ -72,11 +75,16 @@ impl Merge {
             // The last round of a lost attempt stands for its result, with its removals.
             origin.facts.kind = ResultKind::LastRound;
             watched.extend(
-                index.entries.iter().filter(|entry| entry.log_from.is_some()).map(|entry| entry.path.clone()),
+                index
+                    .entries
+                    .iter()
+                    .filter(|entry| entry.log_from.is_some())
+                    .map(|entry| entry.path.clone()),
             );
         }
 
-        // A result overrides the snapshot, which may hold early pieces of the same task's output and rounds.
+        // A result overrides the snapshot, which may hold early pieces of the same task's output
+        // and rounds.
         for entry in index.entries.iter_mut().filter(|entry| !self.changed.contains(&entry.path)) {
             if let Some(sent) = self.snapshot.get(&entry.path) {
                 entry.base.clone_from(&sent.content);
@@ -84,13 +92,23 @@ impl Merge {
         }
 
         self.folder.tree += 1;
-        let arrival =
-            Arrival { index: &index, origin: &origin, snapshot: Some(&self.snapshot), now: Timestamp::MAX };
+        let arrival = Arrival {
+            index: &index,
+            origin: &origin,
+            snapshot: Some(&self.snapshot),
+            now: Timestamp::MAX,
+        };
         deliver(&mut self.folder, &mut self.ledger, arrival)?;
 
-        // A file that was still open may end in the middle of a record, so it reaches no later attempt.
+        // A file that was still open may end in the middle of a record, so it reaches no later
+        // attempt.
         for path in watched {
-            if self.folder.entries.get(&path).is_some_and(|located| located.tree == self.folder.tree) {
+            if self
+                .folder
+                .entries
+                .get(&path)
+                .is_some_and(|located| located.tree == self.folder.tree)
+            {
                 self.folder.entries.remove(&path);
             }
         }
@@ -112,12 +130,17 @@ impl MemoryFolder {
 
     fn has_contents(&self, path: &[u8]) -> bool {
         let prefix = join(path, b"");
-        self.entries.range(prefix.clone()..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
+        self.entries
+            .range(prefix.clone()..)
+            .next()
+            .is_some_and(|(next, _)| next.starts_with(&prefix))
     }
 
     fn mode_after(&self, entry: &Entry, change: ModeChange) -> u32 {
         match change {
-            ModeChange::Keep => self.entries.get(&entry.path).map_or(entry.mode, |old| old.entry.mode),
+            ModeChange::Keep => {
+                self.entries.get(&entry.path).map_or(entry.mode, |old| old.entry.mode)
+            }
             ModeChange::Set(mode) | ModeChange::Usual(mode) => mode,
         }
     }

@@ -15,7 +15,8 @@ impl SyncPatterns {
                 || pattern.split('/').any(|name| name == "..")
             {
                 return Err(format!(
-                    "`{pattern}` names nothing in the job's folder; write a pattern like `runs/` or `*.ckpt`"
+                    "`{pattern}` names nothing in the job's folder; write a pattern like `runs/` \
+                     or `*.ckpt`"
                 ));
             }
             let line = match pattern.as_str() {

@@ -1,4 +1,5 @@
-//! Judges all entries of one result: each by the [rule](super::rule), and then by the rules that concern whole folders. Pure.
+//! Judges all entries of one result: each by the [rule](super::rule), and then by the rules that
+//! concern whole folders. Pure.
 
 use super::deliver::{Arrival, Destination};
 use super::index::{Content, Entry, parents, split};
@@ -20,7 +21,8 @@ pub struct PlannedChange {
     pub untouched: Option<DeliveryRecord>,
     pub verdict: Verdict,
     pub mode: ModeChange,
-    /// Whether the result has this entry. Otherwise the entry removes a file of an earlier delivery.
+    /// Whether the result has this entry. Otherwise the entry removes a file of an earlier
+    /// delivery.
     pub is_listed: bool,
     /// Whether this folder passes from an earlier job to this task.
     pub takes_over: bool,
@@ -75,10 +77,17 @@ impl<D: Destination> Planner<'_, D> {
     fn judge(&mut self, entry: Entry, offset: u64) -> io::Result<PlannedChange> {
         let found = self.folder.look(&entry.path)?;
         let record = self.ledger.get(&entry.path);
-        let untouched = record.filter(|record| found.present().is_some_and(|here| record.describes(here)));
+        let untouched =
+            record.filter(|record| found.present().is_some_and(|here| record.describes(here)));
 
         let base_mode = self.base_mode(&entry);
-        let case = Case { origin: self.arrival.origin, entry: &entry, found: &found, untouched, base_mode };
+        let case = Case {
+            origin: self.arrival.origin,
+            entry: &entry,
+            found: &found,
+            untouched,
+            base_mode,
+        };
         let verdict = case.verdict();
         let mode = case.mode();
 
@@ -98,7 +107,8 @@ impl<D: Destination> Planner<'_, D> {
     /// The mode that the task has last seen or delivered at the entry's path.
     fn base_mode(&self, entry: &Entry) -> Option<u32> {
         let record = self.ledger.get(&entry.path);
-        if let Some(own) = record.filter(|record| record.author.is_of_same_task(&self.arrival.origin.author))
+        if let Some(own) =
+            record.filter(|record| record.author.is_of_same_task(&self.arrival.origin.author))
         {
             return Some(own.mode);
         }
@@ -113,7 +123,8 @@ impl<D: Destination> Planner<'_, D> {
         }
     }
 
-    /// Keeps results out of `lote-conflicts`, and out of a `.git` or a folder of keys that the user has not sent.
+    /// Keeps results out of `lote-conflicts`, and out of a `.git` or a folder of keys that the user
+    /// has not sent.
     fn protect_private_paths(&mut self) {
         let mut closed = BTreeSet::new();
         for path in self.changes.keys().flat_map(|path| lineage(path)) {
@@ -124,13 +135,15 @@ impl<D: Destination> Planner<'_, D> {
 
         for (path, change) in &mut self.changes {
             let is_unseen = change.verdict == Verdict::Displace(Remark::Superseded);
-            if lineage(path).any(|above| closed.contains(above) || (is_unseen && is_private(above))) {
+            if lineage(path).any(|above| closed.contains(above) || (is_unseen && is_private(above)))
+            {
                 change.verdict = Verdict::KeepAside(None);
             }
         }
     }
 
-    /// The task's worker wrote the result, so the result's own claim that the task saw the path is not enough.
+    /// The task's worker wrote the result, so the result's own claim that the task saw the path is
+    /// not enough.
     fn may_change_private(&self, path: &[u8]) -> bool {
         let Some(change) = self.changes.get(path) else { return false };
         let was_sent = self.arrival.snapshot.is_some_and(|snapshot| snapshot.get(path).is_some());
@@ -141,17 +154,23 @@ impl<D: Destination> Planner<'_, D> {
         change.found == Found::Nothing || was_sent || is_from_seen_task
     }
 
-    /// Where two tasks each created a folder and conflict in it, only one task's files stay there. Otherwise one run's settings would
-    /// lie beside another run's checkpoints.
+    /// Where two tasks each created a folder and conflict in it, only one task's files stay there.
+    /// Otherwise one run's settings would lie beside another run's checkpoints.
     fn keep_new_folders_whole(&mut self) -> io::Result<()> {
         let mut lost = BTreeSet::new();
         let mut won = BTreeMap::<Vec<u8>, Vec<_>>::new();
-        for (path, change) in self.changes.iter().filter(|(_, change)| change.entry.log_from.is_none()) {
+        for (path, change) in
+            self.changes.iter().filter(|(_, change)| change.entry.log_from.is_none())
+        {
             let Some(rival) = self.rival(change) else { continue };
-            let Some(folder) = lineage(path).find(|above| self.is_created_twice(above)) else { continue };
+            let Some(folder) = lineage(path).find(|above| self.is_created_twice(above)) else {
+                continue;
+            };
             match change.verdict {
                 Verdict::KeepAside(None) => _ = lost.insert(folder.to_vec()),
-                Verdict::Displace(_) => won.entry(folder.to_vec()).or_default().push(rival.author.clone()),
+                Verdict::Displace(_) => {
+                    won.entry(folder.to_vec()).or_default().push(rival.author.clone())
+                }
                 _ => {}
             }
         }
@@ -178,30 +197,38 @@ impl<D: Destination> Planner<'_, D> {
     /// The record of the version here, if another task delivered it and this task did not see it.
     fn rival<'c>(&self, change: &'c PlannedChange) -> Option<&'c DeliveryRecord> {
         let record = change.untouched.as_ref()?;
-        let is_unseen =
-            change.entry.base.is_none() && !record.author.is_of_same_task(&self.arrival.origin.author);
+        let is_unseen = change.entry.base.is_none()
+            && !record.author.is_of_same_task(&self.arrival.origin.author);
         is_unseen.then_some(record)
     }
 
-    /// A folder that is older than the snapshot was missing in the task only because `.loteignore` names it.
+    /// A folder that is older than the snapshot was missing in the task only because `.loteignore`
+    /// names it.
     fn is_created_twice(&self, path: &[u8]) -> bool {
         self.changes.get(path).is_some_and(|change| {
             change.entry.is_folder()
                 && change.found.is_folder()
-                && self.rival(change).is_some_and(|record| record.delivered >= self.arrival.origin.taken)
+                && self
+                    .rival(change)
+                    .is_some_and(|record| record.delivered >= self.arrival.origin.taken)
         })
     }
 
-    /// Removes what earlier rounds created and the task has since deleted, so that rotated checkpoints do not pile up.
+    /// Removes what earlier rounds created and the task has since deleted, so that rotated
+    /// checkpoints do not pile up.
     fn undo_rounds(&mut self) -> io::Result<()> {
         // A file that the worker could not read is missing in the result, but still exists.
         if self.arrival.origin.facts.remarks.0.contains_key(&Remark::Unreadable) {
             return Ok(());
         }
-        self.ledger.of_rounds(&self.arrival.origin.author).iter().try_for_each(|path| self.plan_removal(path))
+        self.ledger
+            .of_rounds(&self.arrival.origin.author)
+            .iter()
+            .try_for_each(|path| self.plan_removal(path))
     }
 
-    /// Plans to remove a file of an earlier delivery that this result lacks, if the rule allows that.
+    /// Plans to remove a file of an earlier delivery that this result lacks, if the rule allows
+    /// that.
     fn plan_removal(&mut self, path: &[u8]) -> io::Result<()> {
         if self.arrival.index.get(path).is_some() || is_guarded(path) {
             return Ok(());

@@ -50,7 +50,8 @@ pub enum Verdict {
     Apply,
     /// Like `Apply`, after the version here is kept aside.
     Displace(Remark),
-    /// The version here stays, and the task's version is kept aside. A plain conflict has no remark.
+    /// The version here stays, and the task's version is kept aside. A plain conflict has no
+    /// remark.
     KeepAside(Option<Remark>),
 }
 
@@ -59,7 +60,8 @@ pub enum Verdict {
 pub enum ModeChange {
     Keep,
     Set(u32),
-    /// The task did not choose this mode, so a default ACL of the folder overrides it, as it overrides the umask.
+    /// The task did not choose this mode, so a default ACL of the folder overrides it, as it
+    /// overrides the umask.
     Usual(u32),
 }
 
@@ -91,23 +93,34 @@ impl Case<'_> {
         let here = match self.found {
             Found::Nothing if result.is_none() => return Verdict::Done,
             Found::Present(here) if Some(&here.content) == result => return Verdict::Done,
-            _ if self.origin.facts.kind == ResultKind::Late => return Verdict::KeepAside(Some(Remark::Late)),
+            _ if self.origin.facts.kind == ResultKind::Late => {
+                return Verdict::KeepAside(Some(Remark::Late));
+            }
             Found::Nothing => return Verdict::Apply,
             Found::Obstacle => return Verdict::KeepAside(Some(Remark::Blocked)),
             Found::Present(here) => here,
         };
 
         // A task that found the file read-only has lifted that protection itself.
-        let is_newly_protected = here.access == Access::OwnReadOnly && self.base_mode != Some(here.mode);
+        let is_newly_protected =
+            here.access == Access::OwnReadOnly && self.base_mode != Some(here.mode);
         if here.access == Access::Blocked || is_newly_protected {
             return Verdict::KeepAside(Some(Remark::Blocked));
         }
 
         if self.has_seen(here) {
             let may_be_torn = self.origin.facts.kind == ResultKind::Crashed;
-            return if may_be_torn { Verdict::Displace(Remark::BeforeCrash) } else { Verdict::Apply };
+            return if may_be_torn {
+                Verdict::Displace(Remark::BeforeCrash)
+            } else {
+                Verdict::Apply
+            };
         }
-        if self.supersedes() { Verdict::Displace(Remark::Superseded) } else { Verdict::KeepAside(None) }
+        if self.supersedes() {
+            Verdict::Displace(Remark::Superseded)
+        } else {
+            Verdict::KeepAside(None)
+        }
     }
 
     fn has_seen(&self, here: &Present) -> bool {
@@ -133,16 +146,22 @@ impl Case<'_> {
         let is_usual = self.origin.facts.umask.is_some_and(|umask| wanted == widest & !umask);
 
         let kind = self.entry.content.as_ref().map(std::mem::discriminant);
-        let here = self.found.present().filter(|here| Some(std::mem::discriminant(&here.content)) == kind);
+        let here =
+            self.found.present().filter(|here| Some(std::mem::discriminant(&here.content)) == kind);
         match (here, self.base_mode) {
             (None, _) if is_usual => ModeChange::Usual(wanted),
             (None, _) => ModeChange::Set(wanted),
             (Some(_), Some(base)) if base == wanted => ModeChange::Keep,
-            // Apply only the bits that the task changed, because the user may have changed others meanwhile.
-            (Some(here), Some(base)) => ModeChange::Set((here.mode & !(base & !wanted)) | (wanted & !base)),
+            // Apply only the bits that the task changed, because the user may have changed others
+            // meanwhile.
+            (Some(here), Some(base)) => {
+                ModeChange::Set((here.mode & !(base & !wanted)) | (wanted & !base))
+            }
             (Some(_), None) if is_usual => ModeChange::Keep,
             // Nobody knows who changed the mode, so no other user gains the right to read or write.
-            (Some(here), None) => ModeChange::Set(wanted & (0o700 | here.mode | (here.mode & 0o044) >> 2)),
+            (Some(here), None) => {
+                ModeChange::Set(wanted & (0o700 | here.mode | (here.mode & 0o044) >> 2))
+            }
         }
     }
 }

@@ -73,7 +73,9 @@ fn read(root: &Path) -> Folder {
             Ok(target) => Node::Link(target.display().to_string()),
             Err(_) if path.is_file() => Node::File(fs::read_to_string(path).unwrap()),
             Err(_) => {
-                folder.extend(read(&path).into_iter().map(|(below, node)| (format!("{name}/{below}"), node)));
+                folder.extend(
+                    read(&path).into_iter().map(|(below, node)| (format!("{name}/{below}"), node)),
+                );
                 Node::Folder
             }
         };
@@ -111,7 +113,8 @@ fn deliver(root: &Path, (base, after): (&Folder, &Folder), log_from: Option<u64>
 }
 
 fn edits(names: &'static [&'static str]) -> impl Strategy<Value = Vec<Edit>> {
-    let path = prop::collection::vec(prop::sample::select(names), 1..4).prop_map(|names| names.join("/"));
+    let path =
+        prop::collection::vec(prop::sample::select(names), 1..4).prop_map(|names| names.join("/"));
     prop::collection::vec((path, 0..9_u8), 0..7)
 }
 
@@ -128,7 +131,8 @@ proptest! {
     ) {
         let place = tempfile::tempdir().unwrap();
         let (root, outside) = (place.path().join("folder"), place.path().join("outside"));
-        // Use an empty file: it is a prefix of every log, so an append through a link would change it.
+        // Use an empty file: it is a prefix of every log, so an append through a link would change
+        // it.
         let others = Folder::from([("a".to_owned(), Node::File(String::new()))]);
         write(&outside, &others);
         let base = edited(Folder::new(), &first, "first", &outside);
@@ -178,9 +182,13 @@ fn a_log_grows_in_place_and_takes_no_line_twice() {
         (fs::read_to_string(&log).unwrap(), log.metadata().unwrap().ino())
     };
     let (_, inode) = piece("ab", 0);
-    for (text, from, expected) in
-        [("bcd", 1, "abcd"), ("bcd", 1, "abcd"), ("xy", 3, "abcd"), ("z", 9, "abcd"), ("abcde", 0, "abcde")]
-    {
+    for (text, from, expected) in [
+        ("bcd", 1, "abcd"),
+        ("bcd", 1, "abcd"),
+        ("xy", 3, "abcd"),
+        ("z", 9, "abcd"),
+        ("abcde", 0, "abcde"),
+    ] {
         assert_eq!(piece(text, from), (expected.to_owned(), inode));
     }
 }
@@ -194,12 +202,22 @@ fn an_index_names_nothing_outside_its_folder() {
             content: content.clone(),
             ..Entry::default()
         });
-        Index::decode(&codec::encode(1, &Index { entries: entries.collect(), ..Index::default() }).unwrap())
+        Index::decode(
+            &codec::encode(1, &Index { entries: entries.collect(), ..Index::default() }).unwrap(),
+        )
     };
     assert!(decode(&["..a", "a\n"]).is_ok());
-    for wrong in
-        [&[".."][..], &["."], &[""], &["/a"], &["a/"], &["a\0"], &["a", "a"], &["b", "a"], &["a", "a/b"]]
-    {
+    for wrong in [
+        &[".."][..],
+        &["."],
+        &[""],
+        &["/a"],
+        &["a/"],
+        &["a\0"],
+        &["a", "a"],
+        &["b", "a"],
+        &["a", "a/b"],
+    ] {
         assert!(decode(wrong).is_err(), "{wrong:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Writes a job's results into the user's folder, with the rights of the calling process. Blocking.
 //!
-//! [`super::deliver`] decides; this module acts. Every path is opened one component at a time from the folder's descriptor, without
-//! following links.
+//! [`super::deliver`] decides; this module acts. Every path is opened one component at a time from
+//! the folder's descriptor, without following links.
 
 mod access;
 mod disk;
@@ -28,7 +28,8 @@ use shelf::Shelf;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 
-/// A folder that is open for the results of one job. The user's other processes wait with their results for the same folder.
+/// A folder that is open for the results of one job. The user's other processes wait with their
+/// results for the same folder.
 pub struct WriteBack<'a> {
     root: Root,
     target: &'a DeliveryTarget,
@@ -52,7 +53,11 @@ impl<'a> WriteBack<'a> {
     }
 
     /// Writes one result. Its files are durable after [`WriteBack::sync`].
-    pub fn write(&mut self, mut tree: impl Read + Seek, origin: &ResultOrigin) -> io::Result<Delivery> {
+    pub fn write(
+        &mut self,
+        mut tree: impl Read + Seek,
+        origin: &ResultOrigin,
+    ) -> io::Result<Delivery> {
         let (index, _) = archive::open(&mut tree)?;
         let mut origin = origin.clone();
         // A coordinator of release 7732dae does not name the kind.
@@ -60,8 +65,12 @@ impl<'a> WriteBack<'a> {
             origin.facts.kind = ResultKind::Output;
         }
 
-        let arrival =
-            Arrival { index: &index, origin: &origin, snapshot: self.snapshot, now: self.target.now };
+        let arrival = Arrival {
+            index: &index,
+            origin: &origin,
+            snapshot: self.snapshot,
+            now: self.target.now,
+        };
         let shelf = Shelf::new(&self.target.job, &origin.author.task);
         let mut folder = DiskFolder::new(&self.root, tree, &shelf);
         let report = deliver(&mut folder, self.ledger.ledger(), arrival);
@@ -81,15 +90,18 @@ impl<'a> WriteBack<'a> {
             return report;
         }
 
-        let has_products =
-            arrival.index.entries.iter().any(|entry| !entry.is_folder() && entry.log_from.is_none());
+        let has_products = arrival
+            .index
+            .entries
+            .iter()
+            .any(|entry| !entry.is_folder() && entry.log_from.is_none());
         if let Some(snapshot) = self.snapshot
             && has_products
             && self.ledger.is_stored()
         {
-            let edited = self
-                .edited
-                .get_or_insert_with(|| notice::edited_files(&self.root, snapshot, self.ledger.ledger()));
+            let edited = self.edited.get_or_insert_with(|| {
+                notice::edited_files(&self.root, snapshot, self.ledger.ledger())
+            });
             for path in edited.iter().filter(|path| arrival.index.get(path).is_none()) {
                 report.remarks.note(Remark::ChangedMeanwhile, path);
             }
@@ -101,7 +113,8 @@ impl<'a> WriteBack<'a> {
         if let Some(path) = &arrival.origin.facts.error_file
             && let Some(line) = notice::line(&report, shelf.existing(&self.root))
         {
-            // The job's state names the conflict too, so a file that takes no line does not hold the results back.
+            // The job's state names the conflict too, so a file that takes no line does not hold
+            // the results back.
             let _ = notice::append(&self.root, self.ledger.ledger(), path.as_bytes(), &line);
         }
         report

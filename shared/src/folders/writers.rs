@@ -32,7 +32,8 @@ impl Writers {
     }
 }
 
-/// The kernel grants a read lease only if no process writes. Returns `None` where leases tell nothing, as for another user's file.
+/// The kernel grants a read lease only if no process writes. Returns `None` where leases tell
+/// nothing, as for another user's file.
 fn ask_by_lease(file: &File) -> Option<bool> {
     if NETWORK_FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(file).ok()?.f_type as u32)) {
         return None;
@@ -41,7 +42,8 @@ fn ask_by_lease(file: &File) -> Option<bool> {
     // SAFETY: a plain system call on an open descriptor, with a number as its argument.
     let control =
         |command, number: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, number) } == 0;
-    // A writer that comes during the lease raises a signal here. SIGIO would end the process, and SIGURG is ignored.
+    // A writer that comes during the lease raises a signal here. SIGIO would end the process, and
+    // SIGURG is ignored.
     if control(F_SETSIG, libc::SIGURG) && control(libc::F_SETLEASE, libc::F_RDLCK) {
         control(libc::F_SETLEASE, libc::F_UNLCK);
         return Some(false);
@@ -72,7 +74,8 @@ mod tests {
         let (writer, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let reader = File::open(&path).unwrap();
         let found = reader.metadata().unwrap();
-        let answers = || (ask_by_lease(&reader), list_written_files().contains(&(found.dev(), found.ino())));
+        let answers =
+            || (ask_by_lease(&reader), list_written_files().contains(&(found.dev(), found.ino())));
 
         assert_eq!(answers(), (Some(true), true));
         drop(writer);

@@ -12,9 +12,9 @@ const QUESTION_MAX: usize = 200;
 const WORDS_MAX: usize = 12;
 /// Stop words, which the search ignores.
 const COMMON: [&str; 41] = [
-    "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get", "have",
-    "how", "i", "if", "in", "is", "it", "me", "my", "of", "on", "or", "so", "that", "the", "there", "this",
-    "to", "use", "what", "when", "where", "which", "who", "why", "will", "with",
+    "a", "an", "and", "are", "as", "at", "be", "by", "can", "do", "does", "for", "from", "get",
+    "have", "how", "i", "if", "in", "is", "it", "me", "my", "of", "on", "or", "so", "that", "the",
+    "there", "this", "to", "use", "what", "when", "where", "which", "who", "why", "will", "with",
 ];
 
 /// A section that matches a query.
@@ -38,8 +38,10 @@ struct Section<'a> {
 /// Strips the ending of a word: `upgrades`, `upgrading` and `upgraded` are `upgrad`.
 fn stem(word: &str) -> String {
     let word = word.to_lowercase();
-    let singular =
-        word.strip_suffix('s').filter(|word| word.len() > 2 && !word.ends_with('s')).unwrap_or(&word);
+    let singular = word
+        .strip_suffix('s')
+        .filter(|word| word.len() > 2 && !word.ends_with('s'))
+        .unwrap_or(&word);
     let stem = ["ing", "ed", "e"].iter().find_map(|ending| singular.strip_suffix(ending));
     stem.filter(|stem| stem.len() > 2).unwrap_or(singular).to_owned()
 }
@@ -54,8 +56,10 @@ fn sections<'a>(path: &'a str, text: &'static str) -> Vec<Section<'a>> {
     let mut is_code = false;
     for line in text.lines() {
         is_code ^= line.starts_with("```");
-        let heading =
-            line.strip_prefix("##").filter(|_| !is_code).map(|rest| rest.trim_start_matches('#').trim());
+        let heading = line
+            .strip_prefix("##")
+            .filter(|_| !is_code)
+            .map(|rest| rest.trim_start_matches('#').trim());
         if let Some(heading) = heading {
             sections.push(Section { path, title, heading, lines: Vec::new() });
         } else if let Some(section) = sections.last_mut().filter(|_| !line.starts_with("# ")) {
@@ -78,14 +82,16 @@ fn fits(wanted: &[Word], text: &str) -> u32 {
 }
 
 impl Section<'_> {
-    /// Returns the section's score and its best matching line; `None` if the section does not match.
+    /// Returns the section's score and its best matching line; `None` if the section does not
+    /// match.
     fn rank(&self, wanted: &[Word]) -> Option<(u32, &'static str)> {
         let body = self.lines.join("\n");
         let all = fits(wanted, &format!("{} {} {body}", self.title, self.heading));
         if all == 0 {
             return None;
         }
-        let line = self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
+        let line =
+            self.lines.iter().copied().max_by_key(|line| (fits(wanted, line), Reverse(line.len())));
         let line = line.unwrap_or_default();
         let place = 2 * fits(wanted, self.heading) + fits(wanted, self.title) + fits(wanted, line);
         // Rank guides above the detailed behaviour reference.
@@ -94,17 +100,22 @@ impl Section<'_> {
     }
 }
 
-/// Whether the search covers this page. Developers' notes are left out: they use words such as "sweep" and "pipeline" in other senses.
+/// Whether the search covers this page. Developers' notes are left out: they use words such as
+/// "sweep" and "pipeline" in other senses.
 fn is_for_users(path: &str) -> bool {
-    !path.starts_with("docs/development/") && !["ARCHITECTURE.md", "CONTRIBUTING.md"].contains(&path)
+    !path.starts_with("docs/development/")
+        && !["ARCHITECTURE.md", "CONTRIBUTING.md"].contains(&path)
 }
 
 impl Manual {
     /// Returns the sections that match a query, the best match first.
     pub fn search(&self, question: &str) -> Vec<SearchHit<'_>> {
         let question = question.chars().take(QUESTION_MAX).collect::<String>().to_lowercase();
-        let stems: BTreeSet<String> =
-            words(&question).filter(|word| !COMMON.contains(word)).take(WORDS_MAX).map(stem).collect();
+        let stems: BTreeSet<String> = words(&question)
+            .filter(|word| !COMMON.contains(word))
+            .take(WORDS_MAX)
+            .map(stem)
+            .collect();
         let pages = self.pages().filter(|(path, _)| is_for_users(path));
         let all: Vec<Section> = pages.flat_map(|(path, text)| sections(path, text)).collect();
         let stems_of = |section: &Section| -> BTreeSet<String> {
@@ -170,7 +181,8 @@ mod tests {
         let manual = of_this_checkout().unwrap();
         let mut missed = Vec::new();
         for (question, page) in QUESTIONS {
-            let found: Vec<&str> = manual.search(question).iter().take(5).map(|found| found.path).collect();
+            let found: Vec<&str> =
+                manual.search(question).iter().take(5).map(|found| found.path).collect();
             if !found.contains(&format!("docs/{page}").as_str()) {
                 missed.push(format!("{question}: {found:?}, not {page}"));
             }
@@ -178,6 +190,9 @@ mod tests {
         assert!(missed.is_empty(), "{missed:#?}");
         assert!(manual.search("").is_empty());
         assert!(manual.search("xyzzy").is_empty());
-        assert!(manual.search("openraft").is_empty(), "only the notes for developers have this word");
+        assert!(
+            manual.search("openraft").is_empty(),
+            "only the notes for developers have this word"
+        );
     }
 }

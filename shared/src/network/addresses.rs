@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// The maximum number of addresses per peer; the oldest address is evicted first.
 const ADDRESSES_PER_PEER_MAX: usize = 8;
-/// The maximum number of peers in the address book. Members are far fewer; this only bounds a faulty caller.
+/// The maximum number of peers in the address book. Members are far fewer; this only bounds a
+/// faulty caller.
 const PEERS_MAX: usize = 65_536;
 /// The maximum number of addresses to use from one DNS name.
 const RESOLVED_PER_NAME_MAX: usize = 8;
@@ -26,7 +27,8 @@ type Addresses = BTreeMap<PeerId, VecDeque<Multiaddr>>;
 #[derive(Default)]
 pub(super) struct AddressBook {
     told: Mutex<Addresses>,
-    /// The addresses from multicast discovery. A forged address is harmless: every peer must prove its identity when it is dialled.
+    /// The addresses from multicast discovery. A forged address is harmless: every peer must prove
+    /// its identity when it is dialled.
     found: Mutex<Addresses>,
 }
 
@@ -42,7 +44,8 @@ fn enter(book: &mut Addresses, peer: PeerId, address: Multiaddr, most: usize) ->
 }
 
 impl AddressBook {
-    /// Adds an address without its final `/p2p/…` part. An address that is already known becomes the newest.
+    /// Adds an address without its final `/p2p/…` part. An address that is already known becomes
+    /// the newest.
     pub(super) fn add(&self, peer: PeerId, address: Multiaddr) {
         let Some(address) = without_peer(peer, address) else { return };
         if !enter(&mut self.told.lock(), peer, address, PEERS_MAX) {
@@ -120,7 +123,9 @@ pub(super) fn bare(mut address: Multiaddr) -> Multiaddr {
 fn name_of(address: &Multiaddr) -> Option<String> {
     match address.iter().next() {
         Some(
-            MultiaddrProtocol::Dns(name) | MultiaddrProtocol::Dns4(name) | MultiaddrProtocol::Dns6(name),
+            MultiaddrProtocol::Dns(name)
+            | MultiaddrProtocol::Dns4(name)
+            | MultiaddrProtocol::Dns6(name),
         ) => Some(name.into_owned()),
         _ => None,
     }
@@ -138,10 +143,13 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
             resolved.push(address);
             continue;
         };
-        match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.as_str(), 0))).await {
+        match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.as_str(), 0)))
+            .await
+        {
             Ok(Ok(found)) => {
                 let ips = found.map(|socket| socket.ip()).filter(|ip| fits(&address, *ip));
-                resolved.extend(ips.take(RESOLVED_PER_NAME_MAX).filter_map(|ip| with_ip(&address, ip)));
+                resolved
+                    .extend(ips.take(RESOLVED_PER_NAME_MAX).filter_map(|ip| with_ip(&address, ip)));
             }
             Ok(Err(error)) => tracing::debug!(%name, %error, "name was not resolved"),
             Err(_) => tracing::debug!(%name, "resolving the name took too long"),
@@ -202,7 +210,8 @@ mod tests {
         assert_eq!(book.get(&peer), [told.clone(), heard.clone()]);
         book.lost(peer, heard.with(MultiaddrProtocol::P2p(peer)));
         assert_eq!((book.get(&peer), book.all_found().len()), (vec![told], 1));
-        (0..2 * FOUND_MAX).for_each(|_| book.found(PeerId::random(), address("/ip4/10.0.0.1/tcp/7")));
+        (0..2 * FOUND_MAX)
+            .for_each(|_| book.found(PeerId::random(), address("/ip4/10.0.0.1/tcp/7")));
         assert_eq!(book.all_found().len(), FOUND_MAX);
     }
 

@@ -1,7 +1,9 @@
-//! Admits inbound streams: checks the peer's role and limits, then queues the stream for its protocol's server.
+//! Admits inbound streams: checks the peer's role and limits, then queues the stream for its
+//! protocol's server.
 //!
-//! The first byte on every stream is our answer, so that the opener knows whether the stream is accepted, the server is busy, or the stream
-//! is forbidden. A place in the queue is reserved before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
+//! The first byte on every stream is our answer, so that the opener knows whether the stream is
+//! accepted, the server is busy, or the stream is forbidden. A place in the queue is reserved
+//! before the answer is sent: a stream answered with `ACCEPTED` is always delivered.
 
 use super::members::Members;
 use super::protocol::{Protocol, Role};
@@ -71,8 +73,9 @@ fn admit(
     peer: &PeerId,
     protocol: Protocol,
 ) -> Result<Admitted, u8> {
-    let member =
-        members.get(peer).ok_or_else(|| members.get_removed(peer).map_or(NOT_ALLOWED, |_| REMOVED))?;
+    let member = members
+        .get(peer)
+        .ok_or_else(|| members.get_removed(peer).map_or(NOT_ALLOWED, |_| REMOVED))?;
     let role: Role = member.role;
     if !protocol.may_open(role) {
         tracing::warn!(%peer, %role, %protocol, "refused a stream that this peer's role may not open");

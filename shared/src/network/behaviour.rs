@@ -6,10 +6,12 @@ use super::{ConnectionEvent, Shared};
 use libp2p::core::transport::PortUse;
 use libp2p::core::{Endpoint, Multiaddr};
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::behaviour::{ConnectionClosed, ConnectionEstablished, DialFailure, ListenFailure};
+use libp2p::swarm::behaviour::{
+    ConnectionClosed, ConnectionEstablished, DialFailure, ListenFailure,
+};
 use libp2p::swarm::{
-    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler, THandlerInEvent,
-    THandlerOutEvent, ToSwarm,
+    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NotifyHandler, THandler,
+    THandlerInEvent, THandlerOutEvent, ToSwarm,
 };
 use libp2p::{PeerId, connection_limits, mdns, ping};
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 /// The maximum number of stream requests that are queued for connection tasks.
 const REQUESTS_MAX: usize = 4_096;
 
-/// The swarm's combined behaviours. The field order matters: `streams` rejects a non-member before any other behaviour sees the connection.
+/// The swarm's combined behaviours. The field order matters: `streams` rejects a non-member before
+/// any other behaviour sees the connection.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) streams: Streams,
@@ -53,14 +56,17 @@ impl Behaviour {
 #[error("peer `{0}` is not a member")]
 pub(super) struct Stranger(PeerId);
 
-/// Refuses non-members, routes stream requests to connections, and tracks which connections are usable.
+/// Refuses non-members, routes stream requests to connections, and tracks which connections are
+/// usable.
 ///
-/// A connection can be *given up* before it is closed, because closing writes a final frame, which can block until the system's timeout if
-/// the peer is gone or does not read. From then on its streams fail and requests use other connections. If no connection is left, the peer
-/// counts as disconnected.
+/// A connection can be *given up* before it is closed, because closing writes a final frame, which
+/// can block until the system's timeout if the peer is gone or does not read. From then on its
+/// streams fail and requests use other connections. If no connection is left, the peer counts as
+/// disconnected.
 pub(super) struct Streams {
     shared: Arc<Shared>,
-    /// The cancellation token of each newly admitted connection, kept until the connection is established or fails.
+    /// The cancellation token of each newly admitted connection, kept until the connection is
+    /// established or fails.
     admitted: BTreeMap<ConnectionId, CancellationToken>,
     /// Each connected peer's connections, oldest first; never empty.
     connections: BTreeMap<PeerId, Vec<Connection>>,
@@ -91,8 +97,8 @@ impl Streams {
         self.connections.contains_key(peer)
     }
 
-    /// Passes the request to the peer's newest connection: an older connection may have died unnoticed. Gives the request back if the peer
-    /// is not connected or the queue is full.
+    /// Passes the request to the peer's newest connection: an older connection may have died
+    /// unnoticed. Gives the request back if the peer is not connected or the queue is full.
     ///
     /// Called only by the swarm's task, which polls the swarm right after; so no waker is needed.
     pub(super) fn open(&mut self, peer: PeerId, request: Request) -> Result<(), Request> {
@@ -119,7 +125,8 @@ impl Streams {
             self.connections.remove(&peer);
             self.events.push_back(ConnectionEvent::Disconnected(peer));
         }
-        // Drop the connection's queued requests, which tells their callers that the connection is gone.
+        // Drop the connection's queued requests, which tells their callers that the connection is
+        // gone.
         self.requests.retain(|(_, connection, _)| *connection != id);
     }
 
@@ -136,8 +143,9 @@ impl Streams {
         }
     }
 
-    /// Gives up the connections that answered no ping during the last `checks_max` checks, and returns them to be closed. Called at regular
-    /// intervals. Counts checks instead of time, so that a pause of this process does not make all peers look silent.
+    /// Gives up the connections that answered no ping during the last `checks_max` checks, and
+    /// returns them to be closed. Called at regular intervals. Counts checks instead of time, so
+    /// that a pause of this process does not make all peers look silent.
     pub(super) fn give_up_silent(&mut self, checks_max: u32) -> Vec<(PeerId, ConnectionId)> {
         for connection in self.connections.values_mut().flatten() {
             connection.quiet_checks = connection.quiet_checks.saturating_add(1);
@@ -145,7 +153,10 @@ impl Streams {
         self.give_up_where(|connection| connection.quiet_checks > checks_max)
     }
 
-    fn give_up_where(&mut self, matches: impl Fn(&Connection) -> bool) -> Vec<(PeerId, ConnectionId)> {
+    fn give_up_where(
+        &mut self,
+        matches: impl Fn(&Connection) -> bool,
+    ) -> Vec<(PeerId, ConnectionId)> {
         let mut given_up = Vec::new();
         for (peer, connections) in &self.connections {
             let ids = connections.iter().filter(|connection| matches(connection));
@@ -158,7 +169,8 @@ impl Streams {
     }
 
     fn handler(&mut self, peer: PeerId, id: ConnectionId) -> Result<Handler, ConnectionDenied> {
-        let member = self.shared.members.get(&peer).or_else(|| self.shared.members.get_removed(&peer));
+        let member =
+            self.shared.members.get(&peer).or_else(|| self.shared.members.get_removed(&peer));
         let member = member.ok_or_else(|| ConnectionDenied::new(Stranger(peer)))?;
         let cut = member.left().child_token();
         self.admitted.insert(id, cut.clone());
@@ -193,11 +205,15 @@ impl NetworkBehaviour for Streams {
 
     fn on_swarm_event(&mut self, event: FromSwarm) {
         match event {
-            FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
+            FromSwarm::ConnectionEstablished(ConnectionEstablished {
+                peer_id,
+                connection_id,
+                ..
+            }) => {
                 let Some(cut) = self.admitted.remove(&connection_id) else { return };
                 if cut.is_cancelled() {
-                    // Trigger another sweep for non-members: the membership ended during the handshake, so the last sweep may have missed
-                    // this connection.
+                    // Trigger another sweep for non-members: the membership ended during the
+                    // handshake, so the last sweep may have missed this connection.
                     self.shared.members.changed.notify_one();
                 }
                 let connections = self.connections.entry(peer_id).or_default();
@@ -209,7 +225,8 @@ impl NetworkBehaviour for Streams {
             FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
                 self.give_up(peer_id, connection_id);
             }
-            // Forget an admitted connection that another behaviour, such as a connection limit, has denied.
+            // Forget an admitted connection that another behaviour, such as a connection limit, has
+            // denied.
             FromSwarm::DialFailure(DialFailure { connection_id, .. })
             | FromSwarm::ListenFailure(ListenFailure { connection_id, .. }) => {
                 self.admitted.remove(&connection_id);
@@ -218,11 +235,19 @@ impl NetworkBehaviour for Streams {
         }
     }
 
-    fn on_connection_handler_event(&mut self, _: PeerId, _: ConnectionId, event: THandlerOutEvent<Self>) {
+    fn on_connection_handler_event(
+        &mut self,
+        _: PeerId,
+        _: ConnectionId,
+        event: THandlerOutEvent<Self>,
+    ) {
         match event {}
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<ConnectionEvent, THandlerInEvent<Self>>> {
+    fn poll(
+        &mut self,
+        _: &mut Context<'_>,
+    ) -> Poll<ToSwarm<ConnectionEvent, THandlerInEvent<Self>>> {
         if let Some(event) = self.events.pop_front() {
             return Poll::Ready(ToSwarm::GenerateEvent(event));
         }

@@ -8,15 +8,16 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Config {
     pub identity: Identity,
-    /// Where to listen, e.g. `/ip4/0.0.0.0/tcp/11010`; port 0 = any free. May be empty for a machine that only
-    /// dials.
+    /// Where to listen, e.g. `/ip4/0.0.0.0/tcp/11010`; port 0 = any free. May be empty for a
+    /// machine that only dials.
     pub listen: Vec<Multiaddr>,
     /// The maximum total number of established connections.
     pub connections_max: u32,
-    /// The maximum number of connections per peer. Several are needed, because two members may dial each other at the same time and a
-    /// broken connection may linger until a ping fails.
+    /// The maximum number of connections per peer. Several are needed, because two members may dial
+    /// each other at the same time and a broken connection may linger until a ping fails.
     pub connections_per_peer_max: u32,
-    /// The maximum number of concurrent handshakes in each direction. One address may use at most half of them.
+    /// The maximum number of concurrent handshakes in each direction. One address may use at most
+    /// half of them.
     pub handshakes_max: u32,
     /// The interval of the pings that detect dead connections; must be above zero.
     pub ping_interval: Duration,

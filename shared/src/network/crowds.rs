@@ -1,4 +1,5 @@
-//! Limits concurrent handshakes per address, so that a client with many silent connections cannot lock members out.
+//! Limits concurrent handshakes per address, so that a client with many silent connections cannot
+//! lock members out.
 
 use libp2p::PeerId;
 use libp2p::core::transport::PortUse;
@@ -6,18 +7,21 @@ use libp2p::core::{Endpoint, Multiaddr};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::{ConnectionEstablished, ListenFailure};
 use libp2p::swarm::{
-    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent, THandlerOutEvent,
-    ToSwarm, dummy,
+    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
+    THandlerOutEvent, ToSwarm, dummy,
 };
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv6Addr};
 use std::task::{Context, Poll};
 
-/// The key for the limit: an IPv4 address, or the /64 prefix of an IPv6 address, since one machine may own a whole /64.
+/// The key for the limit: an IPv4 address, or the /64 prefix of an IPv6 address, since one machine
+/// may own a whole /64.
 pub fn neighbourhood(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
+        IpAddr::V6(address) => {
+            Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into()
+        }
         address => address,
     }
 }
@@ -27,8 +31,8 @@ pub fn neighbourhood(address: IpAddr) -> IpAddr {
 #[error("{0} has {1} handshakes under way already")]
 struct Crowded(IpAddr, usize);
 
-/// The pending inbound handshakes, a few hundred at most, with their source addresses. Members that reconnect together through one gateway
-/// either fit within the limit or retry.
+/// The pending inbound handshakes, a few hundred at most, with their source addresses. Members that
+/// reconnect together through one gateway either fit within the limit or retry.
 pub(super) struct Crowds {
     each_max: usize,
     pending: BTreeMap<ConnectionId, IpAddr>,
@@ -40,7 +44,8 @@ impl Crowds {
     }
 }
 
-/// Returns the IP address in a multiaddress; `None` for a non-IP address, on which the network never listens.
+/// Returns the IP address in a multiaddress; `None` for a non-IP address, on which the network
+/// never listens.
 fn ip(address: &Multiaddr) -> Option<IpAddr> {
     address.iter().find_map(|part| match part {
         Protocol::Ip4(address) => Some(address.into()),
@@ -99,7 +104,12 @@ impl NetworkBehaviour for Crowds {
         }
     }
 
-    fn on_connection_handler_event(&mut self, _: PeerId, _: ConnectionId, event: THandlerOutEvent<Self>) {
+    fn on_connection_handler_event(
+        &mut self,
+        _: PeerId,
+        _: ConnectionId,
+        event: THandlerOutEvent<Self>,
+    ) {
         match event {}
     }
 

@@ -1,5 +1,5 @@
-//! The one task that owns the swarm. It selects between the swarm's events and a bounded queue of commands, and
-//! awaits nothing else.
+//! The one task that owns the swarm. It selects between the swarm's events and a bounded queue of
+//! commands, and awaits nothing else.
 
 use super::addresses::{need_resolving, resolve};
 use super::behaviour::{Behaviour, BehaviourEvent};
@@ -32,7 +32,8 @@ pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) events: broadcast::Sender<ConnectionEvent>,
-    /// Listeners whose first address is not known yet, each with the caller that waits for the address.
+    /// Listeners whose first address is not known yet, each with the caller that waits for the
+    /// address.
     pub(super) listening: HashMap<ListenerId, oneshot::Sender<Result<(), String>>>,
     pub(super) dials: BTreeMap<PeerId, Dial>,
     pub(super) resolving: JoinSet<(PeerId, Vec<Multiaddr>)>,
@@ -54,9 +55,11 @@ pub(super) struct Dial {
 }
 
 impl Driver {
-    /// Runs until it is told to stop or every handle is gone. Dropping the swarm then ends all connections.
+    /// Runs until it is told to stop or every handle is gone. Dropping the swarm then ends all
+    /// connections.
     pub(super) async fn run(mut self) {
-        // Signal `stopped` even after a panic or a runtime shutdown, so that no caller waits for ever.
+        // Signal `stopped` even after a panic or a runtime shutdown, so that no caller waits for
+        // ever.
         let _stopped = self.shared.stopped.clone().drop_guard();
         let mut check = tokio::time::interval(self.check_interval);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -116,10 +119,12 @@ impl Driver {
 
     fn dial(&mut self, peer: PeerId, mut dial: Dial, addresses: Vec<Multiaddr>) {
         let options = DialOpts::peer_id(peer)
-            // Always dial: the driver has already decided that a dial is needed, from the same events that libp2p would use.
+            // Always dial: the driver has already decided that a dial is needed, from the same
+            // events that libp2p would use.
             .condition(PeerCondition::Always)
             .addresses(addresses)
-            // Use a new port: two members that dial each other from their listening ports would collide.
+            // Use a new port: two members that dial each other from their listening ports would
+            // collide.
             .allocate_new_port()
             .build();
         dial.connection = Some(options.connection_id());
@@ -138,7 +143,8 @@ impl Driver {
         }
         let Some(mut dial) = self.dials.remove(&peer) else { return };
         if let DialError::WrongPeerId { address, .. } = error {
-            // A dial ends at the first address that connects, even to the wrong peer. So retry with the remaining addresses.
+            // A dial ends at the first address that connects, even to the wrong peer. So retry with
+            // the remaining addresses.
             dial.wrong.push(super::addresses::bare(address.clone()));
             let mut others = self.shared.addresses.get(&peer);
             others.retain(|address| !dial.wrong.contains(address));
@@ -177,7 +183,8 @@ impl Driver {
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Discovery(mdns::Event::Expired(lost))) => {
-                lost.into_iter().for_each(|(peer, address)| self.shared.addresses.lost(peer, address));
+                lost.into_iter()
+                    .for_each(|(peer, address)| self.shared.addresses.lost(peer, address));
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer), connection_id, error } => {
                 tracing::debug!(%peer, %error, "dial failed");
@@ -188,7 +195,9 @@ impl Driver {
                     from = %send_back_addr,
                     "refused another machine that uses a copy of this machine's identity file"
                 ),
-                error => tracing::debug!(from = %send_back_addr, %error, "inbound connection refused"),
+                error => {
+                    tracing::debug!(from = %send_back_addr, %error, "inbound connection refused")
+                }
             },
             SwarmEvent::NewListenAddr { listener_id, address } => {
                 tracing::info!(%address, "listening");
@@ -202,7 +211,8 @@ impl Driver {
             }
             SwarmEvent::ListenerClosed { listener_id, addresses, reason } => {
                 self.shared.listen_addresses.lock().retain(|other| !addresses.contains(other));
-                let reason = reason.err().map_or_else(|| "closed".to_owned(), |error| error.to_string());
+                let reason =
+                    reason.err().map_or_else(|| "closed".to_owned(), |error| error.to_string());
                 match self.listening.remove(&listener_id) {
                     Some(waiter) => {
                         waiter.send(Err(reason)).ok();
@@ -213,10 +223,15 @@ impl Driver {
             SwarmEvent::ListenerError { error, .. } => {
                 tracing::warn!(%error, "a listening socket reported an error")
             }
-            SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event { peer, connection, result })) => {
+            SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event {
+                peer,
+                connection,
+                result,
+            })) => {
                 match result {
                     Ok(_) => self.swarm.behaviour_mut().streams.heard(peer, connection),
-                    // Only log: the periodic silence check closes dead connections, because libp2p reports some failures late or never.
+                    // Only log: the periodic silence check closes dead connections, because libp2p
+                    // reports some failures late or never.
                     Err(error) => tracing::debug!(%peer, %error, "ping failed"),
                 }
             }
@@ -225,7 +240,9 @@ impl Driver {
     }
 
     fn cut_silent(&mut self) {
-        for (peer, connection) in self.swarm.behaviour_mut().streams.give_up_silent(self.quiet_checks_max) {
+        for (peer, connection) in
+            self.swarm.behaviour_mut().streams.give_up_silent(self.quiet_checks_max)
+        {
             tracing::info!(%peer, "closed the connection to a peer that does not answer pings");
             self.swarm.close_connection(connection);
         }
@@ -255,18 +272,22 @@ fn open_error(peer: PeerId, error: &DialError) -> OpenError {
         DialError::WrongPeerId { obtained, address } => {
             OpenError::WrongPeer { peer, found: *obtained, address: address.clone() }
         }
-        DialError::Denied { cause } if cause.downcast_ref::<super::behaviour::Stranger>().is_some() => {
+        DialError::Denied { cause }
+            if cause.downcast_ref::<super::behaviour::Stranger>().is_some() =>
+        {
             OpenError::ConnectionLost
         }
         other => OpenError::Unreachable { peer, reason: reason_of(other) },
     }
 }
 
-/// The causes of a failed dial on one line: libp2p's own text spreads over many and hides the system's error.
+/// The causes of a failed dial on one line: libp2p's own text spreads over many and hides the
+/// system's error.
 fn reason_of(error: &DialError) -> String {
     match error {
         DialError::Transport(attempts) => {
-            let each = attempts.iter().map(|(address, error)| format!("{address}: {}", chain(error)));
+            let each =
+                attempts.iter().map(|(address, error)| format!("{address}: {}", chain(error)));
             each.collect::<Vec<_>>().join("; ")
         }
         other => chain(other),

@@ -24,11 +24,13 @@ use tokio_util::sync::CancellationToken;
 
 /// The capacity of the driver's command queue. `open` waits while the queue is full.
 const COMMANDS_MAX: usize = 1_024;
-/// The number of buffered connection events. A receiver that falls further behind gets `Lagged`, and must call `connected()`.
+/// The number of buffered connection events. A receiver that falls further behind gets `Lagged`,
+/// and must call `connected()`.
 const CONNECTION_EVENTS_MAX: usize = 1_024;
 /// The maximum number of streams per connection, over both directions and all protocols.
 const STREAMS_PER_CONNECTION_MAX: usize = 256 + Protocol::Tunnel.streams_per_peer_max();
-/// How long an idle connection stays open. The timeout is long, since closing idle connections between members saves nothing.
+/// How long an idle connection stays open. The timeout is long, since closing idle connections
+/// between members saves nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,7 +42,8 @@ const TRIES_MAX: u32 = 5;
 /// The delay before the first retry. It doubles with each retry, and has ±50 % jitter.
 const RETRY_DELAY_MS: u64 = 20;
 
-/// A running network. Clones are cheap and share the same network; it ends with [`Network::shutdown`], or when the last clone is dropped.
+/// A running network. Clones are cheap and share the same network; it ends with
+/// [`Network::shutdown`], or when the last clone is dropped.
 #[derive(Clone)]
 pub struct Network {
     pub(super) peer: PeerId,
@@ -58,22 +61,24 @@ impl std::fmt::Debug for Network {
     }
 }
 
-/// The inbound streams of one protocol, in order of arrival. They have passed the checks of roles and limits. After this value is dropped,
-/// the protocol can be accepted again.
+/// The inbound streams of one protocol, in order of arrival. They have passed the checks of roles
+/// and limits. After this value is dropped, the protocol can be accepted again.
 pub struct Incoming(mpsc::Receiver<(PeerId, Stream)>);
 
 impl Incoming {
-    /// Returns the next stream, or `None` after shutdown. Handle each stream in a spawned task: the queue is bounded, and peers are refused
-    /// while it is full.
+    /// Returns the next stream, or `None` after shutdown. Handle each stream in a spawned task: the
+    /// queue is bounded, and peers are refused while it is full.
     pub async fn next(&mut self) -> Option<(PeerId, Stream)> {
         self.0.recv().await
     }
 }
 
 impl Network {
-    /// Starts to listen, on the current tokio runtime. Nobody is admitted before [`Network::set_allowed`].
+    /// Starts to listen, on the current tokio runtime. Nobody is admitted before
+    /// [`Network::set_allowed`].
     ///
-    /// Boxed, so that libp2p's protocols are compiled only here, and not again in every crate that starts a network.
+    /// Boxed, so that libp2p's protocols are compiled only here, and not again in every crate that
+    /// starts a network.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Network, Error>> {
         Box::pin(Network::listen(config))
     }
@@ -85,24 +90,37 @@ impl Network {
             .with_max_pending_outgoing(Some(config.handshakes_max))
             .with_max_established(Some(config.connections_max))
             .with_max_established_per_peer(Some(config.connections_per_peer_max));
-        let ping = ping::Config::new().with_interval(config.ping_interval).with_timeout(config.ping_timeout);
+        let ping = ping::Config::new()
+            .with_interval(config.ping_interval)
+            .with_timeout(config.ping_timeout);
         let multiplexer = || muxer::Config::new(STREAMS_PER_CONNECTION_MAX);
         let behaviour_shared = shared.clone();
         let discovery = config.discover.then(|| {
-            // A machine that moved is found again within a minute, and its old address expires in two.
-            let often =
-                mdns::Config { query_interval: QUERY_EVERY, ttl: 2 * QUERY_EVERY, ..Default::default() };
+            // A machine that moved is found again within a minute, and its old address expires in
+            // two.
+            let often = mdns::Config {
+                query_interval: QUERY_EVERY,
+                ttl: 2 * QUERY_EVERY,
+                ..Default::default()
+            };
             mdns::tokio::Behaviour::new(often, config.identity.peer())
         });
-        let discovery =
-            discovery.transpose().map_err(|error| Error::Transport(format!("multicast: {error}")))?;
+        let discovery = discovery
+            .transpose()
+            .map_err(|error| Error::Transport(format!("multicast: {error}")))?;
         let one_crowd_max = (config.handshakes_max as usize / 2).max(1);
         let mut swarm = SwarmBuilder::with_existing_identity(config.identity.keypair().clone())
             .with_tokio()
             .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, multiplexer)
             .map_err(|error| Error::Transport(error.to_string()))?
             .with_behaviour(|_| {
-                Behaviour::new(behaviour_shared, Crowds::new(one_crowd_max), limits, ping, discovery)
+                Behaviour::new(
+                    behaviour_shared,
+                    Crowds::new(one_crowd_max),
+                    limits,
+                    ping,
+                    discovery,
+                )
             })
             .map_err(|error| Error::Transport(error.to_string()))?
             .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(IDLE_TIMEOUT))
@@ -114,7 +132,8 @@ impl Network {
         for address in config.listen {
             let failed = |reason| Error::Listen { address: address.clone(), reason };
             check_free(&address).map_err(|error| failed(error.to_string()))?;
-            let listener = swarm.listen_on(address.clone()).map_err(|error| failed(error.to_string()))?;
+            let listener =
+                swarm.listen_on(address.clone()).map_err(|error| failed(error.to_string()))?;
             let (waiter, waiting) = oneshot::channel();
             listening.insert(listener, waiter);
             listeners.push((address, waiting));
@@ -164,13 +183,14 @@ impl Network {
         self.peer
     }
 
-    /// Where we listen, with real ports; wildcard addresses are replaced by those of the interfaces.
+    /// Where we listen, with real ports; wildcard addresses are replaced by those of the
+    /// interfaces.
     pub fn addresses(&self) -> Vec<Multiaddr> {
         self.shared.listen_addresses.lock().clone()
     }
 
-    /// Replaces the allow-list; acts at once. A peer that is no longer on it loses streams, connection and addresses; a peer whose role
-    /// changed loses its streams.
+    /// Replaces the allow-list; acts at once. A peer that is no longer on it loses streams,
+    /// connection and addresses; a peer whose role changed loses its streams.
     pub fn set_allowed(&self, peers: BTreeMap<PeerId, Role>) {
         for peer in self.shared.members.replace(peers) {
             self.shared.addresses.forget(&peer);
@@ -187,27 +207,32 @@ impl Network {
         (self.chance)()
     }
 
-    /// Remembers where a peer may be reached; IP addresses and DNS names, with or without a final `/p2p/…`.
+    /// Remembers where a peer may be reached; IP addresses and DNS names, with or without a final
+    /// `/p2p/…`.
     pub fn add_address(&self, peer: PeerId, address: Multiaddr) {
         self.shared.addresses.add(peer, address);
     }
 
     /// Begins to serve a protocol. There is one [`Incoming`] per protocol at a time.
     pub fn accept(&self, protocol: Protocol) -> Result<Incoming, Error> {
-        let receiver = self.shared.acceptors.register(protocol).ok_or(Error::AlreadyAccepted(protocol))?;
+        let receiver =
+            self.shared.acceptors.register(protocol).ok_or(Error::AlreadyAccepted(protocol))?;
         Ok(Incoming(receiver))
     }
 
-    /// Opens a stream, connecting first if necessary. Returns once the peer has accepted the stream, so an error means that no handler at
-    /// the peer saw it. Retries a few times if the peer is busy or the connection breaks.
+    /// Opens a stream, connecting first if necessary. Returns once the peer has accepted the
+    /// stream, so an error means that no handler at the peer saw it. Retries a few times if the
+    /// peer is busy or the connection breaks.
     pub async fn open(&self, peer: PeerId, protocol: Protocol) -> Result<Stream, OpenError> {
-        match tokio::time::timeout(self.open_timeout, self.open_with_retries(peer, protocol)).await {
+        match tokio::time::timeout(self.open_timeout, self.open_with_retries(peer, protocol)).await
+        {
             Ok(result) => result,
             Err(_) => Err(OpenError::Timeout),
         }
     }
 
-    /// Subscribes to connection events. Per peer: `Connected` with the first connection, `Disconnected` after the last.
+    /// Subscribes to connection events. Per peer: `Connected` with the first connection,
+    /// `Disconnected` after the last.
     pub fn connections(&self) -> broadcast::Receiver<ConnectionEvent> {
         self.events.subscribe()
     }
@@ -223,7 +248,11 @@ impl Network {
         self.shared.stopped.cancelled().await;
     }
 
-    async fn open_with_retries(&self, peer: PeerId, protocol: Protocol) -> Result<Stream, OpenError> {
+    async fn open_with_retries(
+        &self,
+        peer: PeerId,
+        protocol: Protocol,
+    ) -> Result<Stream, OpenError> {
         let mut tries = 1;
         loop {
             match self.try_open(peer, protocol).await {
@@ -247,8 +276,8 @@ impl Network {
         if !protocol.may_serve(member.role) {
             return Err(not_allowed);
         }
-        // Hold a permit until the peer answers, to limit the pending streams on both sides. The multiplexer closes a connection that has
-        // too many streams.
+        // Hold a permit until the peer answers, to limit the pending streams on both sides. The
+        // multiplexer closes a connection that has too many streams.
         let _turn = member.take_turn().await;
         let (reply, answer) = oneshot::channel();
         let request = Request { protocol, reply };
@@ -276,7 +305,8 @@ impl Network {
                     Err(OpenError::NotServed)
                 }
             },
-            // The stream was reset before the answer: the peer was at its limit, or the connection broke.
+            // The stream was reset before the answer: the peer was at its limit, or the connection
+            // broke.
             _ => Err(OpenError::ConnectionLost),
         }
     }
@@ -288,8 +318,8 @@ fn quiet_checks_max(interval: Duration, timeout: Duration) -> u32 {
     u32::try_from(checks).unwrap_or(u32::MAX)
 }
 
-/// Fails if somebody listens at this address already. libp2p listens with `SO_REUSEPORT`, by which two processes
-/// that are given the same port would silently share its connections.
+/// Fails if somebody listens at this address already. libp2p listens with `SO_REUSEPORT`, by which
+/// two processes that are given the same port would silently share its connections.
 fn check_free(address: &Multiaddr) -> std::io::Result<()> {
     let mut parts = address.iter();
     let ip = match parts.next() {

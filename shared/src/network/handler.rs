@@ -1,7 +1,8 @@
 //! The connection handler, which runs in each connection's task and negotiates streams.
 //!
-//! This replaces the `libp2p-stream` crate. That crate resets streams when its unbuffered accept queue is busy, drops concurrent dial
-//! requests, leaks a channel per connection, and hands out streams before the peer's role can be checked.
+//! This replaces the `libp2p-stream` crate. That crate resets streams when its unbuffered accept
+//! queue is busy, drops concurrent dial requests, leaks a channel per connection, and hands out
+//! streams before the peer's role can be checked.
 
 use super::Shared;
 use super::admission::greet;
@@ -15,7 +16,9 @@ use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo};
 use libp2p::swarm::handler::{
     ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound,
 };
-use libp2p::swarm::{ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol};
+use libp2p::swarm::{
+    ConnectionHandler, ConnectionHandlerEvent, StreamUpgradeError, SubstreamProtocol,
+};
 use libp2p::{PeerId, Stream};
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,8 +28,8 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of inbound streams per connection that wait for their answer byte. Further streams are reset, which the opener treats
-/// as "busy".
+/// The maximum number of inbound streams per connection that wait for their answer byte. Further
+/// streams are reset, which the opener treats as "busy".
 const GREETINGS_MAX: usize = 64;
 
 /// The channel for the opened stream or the error.
@@ -82,13 +85,18 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Reply;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Negotiation, ()> {
-        // Offer every protocol to every role: the answer byte says why a stream is refused, a failed negotiation does not.
+        // Offer every protocol to every role: the answer byte says why a stream is refused, a
+        // failed negotiation does not.
         SubstreamProtocol::new(Negotiation(&Protocol::ALL), ())
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Negotiation, Reply, Infallible>> {
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<ConnectionHandlerEvent<Negotiation, Reply, Infallible>> {
         while let Poll::Ready(Some(())) = self.greetings.poll_next_unpin(cx) {}
-        // The connection polls again after each request it is given, so no waker is needed for this queue.
+        // The connection polls again after each request it is given, so no waker is needed for this
+        // queue.
         while let Some(Request { protocol, reply }) = self.requests.pop_front() {
             if reply.is_closed() {
                 continue;

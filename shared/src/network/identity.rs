@@ -1,8 +1,8 @@
 //! This machine's identity: an ed25519 key pair in a file that only its owner can read.
 //!
-//! The peer id is derived from the public key, so the file *is* the machine's membership. It is made on first use
-//! and never overwritten: a damaged file is an error for a person to look at, because a fresh key would silently be
-//! another machine.
+//! The peer id is derived from the public key, so the file *is* the machine's membership. It is
+//! made on first use and never overwritten: a damaged file is an error for a person to look at,
+//! because a fresh key would silently be another machine.
 
 use libp2p::PeerId;
 use libp2p::identity::{Keypair, PublicKey};
@@ -42,7 +42,9 @@ impl Identity {
     /// Loads the identity from `path`, or creates the file if it is missing. Blocks on the disk.
     pub fn load_or_create(path: &Path) -> Result<Self, Error> {
         match Self::load(path) {
-            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Self::create(path),
+            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                Self::create(path)
+            }
             loaded => loaded,
         }
     }
@@ -78,13 +80,15 @@ impl Identity {
             return Err(damaged(format!("{} bytes", metadata.len())));
         }
         let bytes = fs::read(path).map_err(io_error)?;
-        // The encoding holds both halves of the pair, and decoding checks that they belong together.
-        let keypair = Keypair::from_protobuf_encoding(&bytes).map_err(|error| damaged(error.to_string()))?;
+        // The encoding holds both halves of the pair, and decoding checks that they belong
+        // together.
+        let keypair =
+            Keypair::from_protobuf_encoding(&bytes).map_err(|error| damaged(error.to_string()))?;
         Ok(Self(keypair))
     }
 
-    /// Writes a new key to a temporary file, and hard-links it to `path`. So a crash never leaves a partial file, and two processes that
-    /// start at once both get the key that was linked first.
+    /// Writes a new key to a temporary file, and hard-links it to `path`. So a crash never leaves a
+    /// partial file, and two processes that start at once both get the key that was linked first.
     fn create(path: &Path) -> Result<Self, Error> {
         let io_error = |action| move |source| Error::Io { action, path: path.to_owned(), source };
         let folder = match path.parent() {
@@ -106,7 +110,9 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Self::load(path),
             Err(error) => return Err(io_error("write")(error)),
         }
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error("sync the folder of"))?;
+        File::open(folder)
+            .and_then(|folder| folder.sync_all())
+            .map_err(io_error("sync the folder of"))?;
         Ok(Self(keypair))
     }
 }
@@ -123,7 +129,8 @@ pub fn verify(peer: &PeerId, public_key: &[u8], statement: &[u8], signature: &[u
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE_OWNER_ONLY).open(path)?;
+    let mut file =
+        OpenOptions::new().write(true).create_new(true).mode(MODE_OWNER_ONLY).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }

@@ -1,8 +1,8 @@
 //! The allow-list: the members, their roles, and their open inbound streams.
 //!
-//! Written by [`super::Network::set_allowed`], read by every connection before it hands out a stream. Replacing the list acts at once:
-//! streams of a member that left, or whose role changed, fail from that moment, whether or not the connection below them can still be
-//! closed cleanly.
+//! Written by [`super::Network::set_allowed`], read by every connection before it hands out a
+//! stream. Replacing the list acts at once: streams of a member that left, or whose role changed,
+//! fail from that moment, whether or not the connection below them can still be closed cleanly.
 
 use super::protocol::{Protocol, Role};
 use libp2p::PeerId;
@@ -12,14 +12,16 @@ use std::sync::Arc;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of streams to one peer that await its answer. Further calls to open a stream wait.
+/// The maximum number of streams to one peer that await its answer. Further calls to open a stream
+/// wait.
 const OPENING_MAX: usize = 32;
 
 /// The current allow-list.
 #[derive(Default)]
 pub(super) struct Members {
     current: RwLock<BTreeMap<PeerId, Arc<Member>>>,
-    /// Former members. They may connect, and every stream that they open is answered with a notice that they were removed.
+    /// Former members. They may connect, and every stream that they open is answered with a notice
+    /// that they were removed.
     removed: RwLock<BTreeMap<PeerId, Arc<Member>>>,
     /// Tells the swarm's task to close connections of former members.
     pub(super) changed: Notify,
@@ -38,16 +40,19 @@ pub(super) struct Member {
 
 impl Member {
     fn new(role: Role) -> Self {
-        let slots = Protocol::ALL.map(|protocol| Arc::new(Semaphore::new(protocol.streams_per_peer_max())));
+        let slots =
+            Protocol::ALL.map(|protocol| Arc::new(Semaphore::new(protocol.streams_per_peer_max())));
         Self { role, slots, opening: Semaphore::new(OPENING_MAX), left: CancellationToken::new() }
     }
 
-    /// Takes a permit for one inbound stream; `None` if the peer is at its limit. Dropping the permit releases it.
+    /// Takes a permit for one inbound stream; `None` if the peer is at its limit. Dropping the
+    /// permit releases it.
     pub(super) fn take_slot(&self, protocol: Protocol) -> Option<OwnedSemaphorePermit> {
         self.slots[protocol.index()].clone().try_acquire_owned().ok()
     }
 
-    /// Waits for a permit to open a stream to this peer. Never returns `None`, because the semaphore is never closed.
+    /// Waits for a permit to open a stream to this peer. Never returns `None`, because the
+    /// semaphore is never closed.
     pub(super) async fn take_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.opening.acquire().await.ok()
     }
@@ -118,7 +123,10 @@ mod tests {
         assert_eq!(left, [c]);
         let has_ended = [old_a.clone(), old_b, old_c].map(|stay| stay.left().is_cancelled());
         assert_eq!(has_ended, [false, true, true]);
-        assert!(Arc::ptr_eq(&old_a, &members.get(&a).unwrap()), "an unchanged member keeps its counts");
+        assert!(
+            Arc::ptr_eq(&old_a, &members.get(&a).unwrap()),
+            "an unchanged member keeps its counts"
+        );
         assert_eq!(members.get(&b).unwrap().role, Role::Coordinator);
         assert!(members.get(&c).is_none());
     }

@@ -1,8 +1,9 @@
-//! A network in memory, for the simulator: the same handles, admission and streams as over libp2p, over links that the simulator can delay
-//! or cut ([`Conditions`]).
+//! A network in memory, for the simulator: the same handles, admission and streams as over libp2p,
+//! over links that the simulator can delay or cut ([`Conditions`]).
 //!
-//! Links behave like TCP: data arrive in order, though possibly late or never. A silent connection times out, and a connection to a killed
-//! process breaks at once. The network is deterministic on a single-threaded runtime with a paused clock.
+//! Links behave like TCP: data arrive in order, though possibly late or never. A silent connection
+//! times out, and a connection to a killed process breaks at once. The network is deterministic on
+//! a single-threaded runtime with a paused clock.
 
 use super::admission::greet;
 use super::driver::Command;
@@ -80,12 +81,13 @@ fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
 impl Fabric {
     pub fn new(conditions: impl Conditions, quiet_max: Duration) -> Fabric {
         let conditions = Box::new(conditions);
-        let inner = Inner { conditions, quiet_max, hosts: Mutex::default(), connections: Mutex::default() };
+        let inner =
+            Inner { conditions, quiet_max, hosts: Mutex::default(), connections: Mutex::default() };
         Fabric(Arc::new(inner))
     }
 
-    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance` supplies the random numbers for
-    /// [`Network::draw`].
+    /// Starts a machine on the current runtime, replacing any machine with this peer id. `chance`
+    /// supplies the random numbers for [`Network::draw`].
     pub fn join(&self, peer: PeerId, chance: impl Fn() -> u64 + Send + Sync + 'static) -> Network {
         self.leave(peer, true);
         let (commands, mut queue) = mpsc::channel(COMMANDS_MAX);
@@ -117,7 +119,8 @@ impl Fabric {
         network
     }
 
-    /// Stops a machine. With `breaks` its connections are reset, as after a kill; otherwise they fall silent, as after a power loss.
+    /// Stops a machine. With `breaks` its connections are reset, as after a kill; otherwise they
+    /// fall silent, as after a power loss.
     pub fn leave(&self, peer: PeerId, breaks: bool) {
         if let Some(host) = self.0.hosts.lock().remove(&peer) {
             host.stop.cancel();
@@ -159,7 +162,11 @@ impl Fabric {
     }
 
     /// Returns the existing connection, or creates one.
-    async fn connect(&self, from: PeerId, to: PeerId) -> Result<(Host, CancellationToken), OpenError> {
+    async fn connect(
+        &self,
+        from: PeerId,
+        to: PeerId,
+    ) -> Result<(Host, CancellationToken), OpenError> {
         let known = |fabric: &Fabric| {
             let cut = fabric.0.connections.lock().get(&pair(from, to)).cloned()?;
             Some((fabric.0.hosts.lock().get(&to).cloned()?, cut))
@@ -168,7 +175,8 @@ impl Fabric {
             return Ok(known);
         }
         let conditions = &self.0.conditions;
-        let unreachable = |reason: &str| OpenError::Unreachable { peer: to, reason: reason.to_owned() };
+        let unreachable =
+            |reason: &str| OpenError::Unreachable { peer: to, reason: reason.to_owned() };
         if !conditions.is_open(from, to) || !conditions.is_open(to, from) {
             tokio::time::sleep(CONNECT_TIMEOUT).await;
             return Err(unreachable("it does not answer"));
@@ -178,7 +186,9 @@ impl Fabric {
             return Ok(known);
         }
         let hosts = [from, to].map(|peer| self.0.hosts.lock().get(&peer).cloned());
-        let [Some(here), Some(there)] = hosts else { return Err(unreachable("nobody listens there")) };
+        let [Some(here), Some(there)] = hosts else {
+            return Err(unreachable("nobody listens there"));
+        };
         let cut = CancellationToken::new();
         self.0.connections.lock().insert(pair(from, to), cut.clone());
         here.tell(ConnectionEvent::Connected(to));

@@ -1,7 +1,8 @@
 //! The Yamux multiplexer, with larger frames than libp2p's default.
 //!
-//! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a flush. With larger frames, bulk
-//! transfers take a fifth less CPU (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
+//! libp2p's own adapter leaves yamux at frames of 16 KiB, and each frame costs a queue, a buffer, a
+//! flush. With larger frames, bulk transfers take a fifth less CPU
+//! (`docs/development/decisions/0009-swarm.md`). Other streams wait for no more than one frame.
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerEvent};
@@ -15,7 +16,8 @@ use yamux::{Connection, ConnectionError, Mode};
 
 /// The maximum frame size: enough for one 64 KiB unit of a chunk with its header.
 const FRAME_BYTES_MAX: usize = 80 * 1024;
-/// The limit on inbound streams that wait to be accepted. Yamux lets the peer open no more until some are acknowledged.
+/// The limit on inbound streams that wait to be accepted. Yamux lets the peer open no more until
+/// some are acknowledged.
 const UNTAKEN_MAX: usize = 256;
 
 /// How connections are multiplexed.
@@ -59,8 +61,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> OutboundConnectionUpgrade<C> for Config 
     }
 }
 
-/// A connection. Yamux makes progress only while it is polled for inbound streams, so this adapter always polls for them, and buffers the
-/// streams that arrive.
+/// A connection. Yamux makes progress only while it is polled for inbound streams, so this adapter
+/// always polls for them, and buffers the streams that arrive.
 pub(super) struct Muxer<C> {
     connection: Connection<C>,
     untaken: VecDeque<yamux::Stream>,
@@ -82,7 +84,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
     type Substream = yamux::Stream;
     type Error = io::Error;
 
-    fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<yamux::Stream>> {
+    fn poll_inbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<yamux::Stream>> {
         if let Some(stream) = self.untaken.pop_front() {
             return Poll::Ready(Ok(stream));
         }
@@ -93,7 +98,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
         next
     }
 
-    fn poll_outbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<yamux::Stream>> {
+    fn poll_outbound(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<yamux::Stream>> {
         self.connection.poll_new_outbound(cx).map_err(failed)
     }
 

@@ -3,7 +3,8 @@
 pub use lote_types::protocol::members::Role;
 use std::fmt;
 
-/// One kind of stream. Each has its own name on the wire, roles, and limits, so that none can starve another.
+/// One kind of stream. Each has its own name on the wire, roles, and limits, so that none can
+/// starve another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
     /// A host's long-lived conversation with the leader (`protocol::host`).
@@ -14,16 +15,19 @@ pub enum Protocol {
     Data,
     /// Replication between coordinators: entries, heartbeats, votes.
     Raft,
-    /// Snapshots of the replicated state between coordinators, on separate streams so that they do not delay replication.
+    /// Snapshots of the replicated state between coordinators, on separate streams so that they do
+    /// not delay replication.
     Snapshot,
     /// Requests from a follower to the leader.
     Engine,
     /// A coordinator's software version (`protocol::build`).
     Build,
-    /// Like `Data`, from a worker to a coordinator that refuses the output of superseded (fenced) attempts. The separate name tells a
-    /// worker, before it uploads, whether the coordinator supports that.
+    /// Like `Data`, from a worker to a coordinator that refuses the output of superseded (fenced)
+    /// attempts. The separate name tells a worker, before it uploads, whether the coordinator
+    /// supports that.
     Output,
-    /// Content transfers between hosts, and the plan that assigns their sources (`protocol::swarm`).
+    /// Content transfers between hosts, and the plan that assigns their sources
+    /// (`protocol::swarm`).
     Swarm,
     /// Requests between coordinators about the chunks they keep (`protocol::storage`).
     Storage,
@@ -90,8 +94,8 @@ impl Protocol {
         }
     }
 
-    /// Whether a member of this role serves such streams. Coordinators serve `Files` and `Tunnel` too: a follower relays
-    /// through the coordinator that holds the host's session.
+    /// Whether a member of this role serves such streams. Coordinators serve `Files` and `Tunnel`
+    /// too: a follower relays through the coordinator that holds the host's session.
     pub const fn may_serve(self, role: Role) -> bool {
         match self {
             Protocol::Session
@@ -109,7 +113,8 @@ impl Protocol {
 
     /// The maximum number of concurrent inbound streams per peer.
     ///
-    /// A session needs only one stream. The spare streams let a host reconnect before its broken connection is detected here.
+    /// A session needs only one stream. The spare streams let a host reconnect before its broken
+    /// connection is detected here.
     pub const fn streams_per_peer_max(self) -> usize {
         match self {
             Protocol::Session
@@ -117,7 +122,8 @@ impl Protocol {
             | Protocol::Build
             | Protocol::Storage
             | Protocol::Condition => 4,
-            // Allow several times one person's limit of tunnels, so that one person cannot block other people.
+            // Allow several times one person's limit of tunnels, so that one person cannot block
+            // other people.
             Protocol::Tunnel => 2_048,
             Protocol::Files
             | Protocol::Data
@@ -129,7 +135,8 @@ impl Protocol {
         }
     }
 
-    /// The capacity of the queue behind [`super::Incoming::next`]. While it is full, new streams are refused as busy.
+    /// The capacity of the queue behind [`super::Incoming::next`]. While it is full, new streams
+    /// are refused as busy.
     pub(super) const fn accept_queue_max(self) -> usize {
         match self {
             Protocol::Session | Protocol::Tunnel => 256,
@@ -144,15 +151,20 @@ impl Protocol {
         }
     }
 
-    /// Largest frame in bytes, header included. Bulk content travels as raw bytes after a small header frame.
+    /// Largest frame in bytes, header included. Bulk content travels as raw bytes after a small
+    /// header frame.
     pub const fn frame_bytes_max(self) -> u32 {
         match self {
             Protocol::Session | Protocol::Raft | Protocol::Engine => 16 * 1024 * 1024,
-            Protocol::Snapshot | Protocol::Condition | Protocol::Tunnel | Protocol::People => 64 * 1024,
-            Protocol::Build => 1024,
-            Protocol::Files | Protocol::Data | Protocol::Output | Protocol::Swarm | Protocol::Storage => {
-                1024 * 1024
+            Protocol::Snapshot | Protocol::Condition | Protocol::Tunnel | Protocol::People => {
+                64 * 1024
             }
+            Protocol::Build => 1024,
+            Protocol::Files
+            | Protocol::Data
+            | Protocol::Output
+            | Protocol::Swarm
+            | Protocol::Storage => 1024 * 1024,
         }
     }
 
@@ -180,7 +192,9 @@ mod tests {
     fn every_protocol_has_a_place_of_its_own() {
         for (position, protocol) in Protocol::ALL.into_iter().enumerate() {
             assert_eq!(protocol.index(), position);
-            assert!(Protocol::ALL.iter().filter(|other| other.name() == protocol.name()).count() == 1);
+            assert!(
+                Protocol::ALL.iter().filter(|other| other.name() == protocol.name()).count() == 1
+            );
         }
     }
 
@@ -203,7 +217,8 @@ mod tests {
             (Protocol::Tunnel, true, false, true, true),
             (Protocol::People, false, true, true, false),
         ];
-        for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases {
+        for (protocol, coordinator_opens, worker_opens, coordinator_serves, worker_serves) in cases
+        {
             assert_eq!(protocol.may_open(Coordinator), coordinator_opens, "{protocol}");
             assert_eq!(protocol.may_open(Worker), worker_opens, "{protocol}");
             assert_eq!(protocol.may_serve(Coordinator), coordinator_serves, "{protocol}");

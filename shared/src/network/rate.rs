@@ -8,7 +8,8 @@ use tokio::time::Instant;
 /// How far a burst may run ahead of the rate.
 const BURST: Duration = Duration::from_millis(50);
 
-/// A rate limiter; clones share one limit. Streams alternate after each 64 KiB unit, so that a large file cannot block a small file.
+/// A rate limiter; clones share one limit. Streams alternate after each 64 KiB unit, so that a
+/// large file cannot block a small file.
 #[derive(Debug, Clone, Default)]
 pub struct Rate(Option<Arc<Limit>>);
 
@@ -55,7 +56,8 @@ mod tests {
         let limit = Limit { bytes_per_second: 1_000_000, booked: Mutex::new(None) };
         let begun = Instant::now();
         let mut ends = [begun; 2];
-        // Simulate two streams that each request their next unit as soon as their previous unit has passed.
+        // Simulate two streams that each request their next unit as soon as their previous unit has
+        // passed.
         for round in 0..100 {
             for end in &mut ends {
                 *end = limit.book(*end, 10_000);

@@ -1,14 +1,16 @@
 //! One stream between two members: framed messages, or raw bytes, in both directions.
 //!
-//! A frame is a length of four bytes, big-endian, and then the output of [`codec::encode`]. The length is checked against the protocol's
-//! limit before anything is allocated, and the buffer grows only as bytes arrive. A length of zero is the *end mark*: the multiplexer below
-//! reports a reset and a broken connection in the same way as an orderly end, so only the mark makes an end clean.
+//! A frame is a length of four bytes, big-endian, and then the output of [`codec::encode`]. The
+//! length is checked against the protocol's limit before anything is allocated, and the buffer
+//! grows only as bytes arrive. A length of zero is the *end mark*: the multiplexer below reports a
+//! reset and a broken connection in the same way as an orderly end, so only the mark makes an end
+//! clean.
 //!
-//! Frames and raw bytes may follow each other (`protocol::files` announces raw bytes in a frame). Only the preceding frame gives the number
-//! of raw bytes.
+//! Frames and raw bytes may follow each other (`protocol::files` announces raw bytes in a frame).
+//! Only the preceding frame gives the number of raw bytes.
 //!
-//! Every function here is cancel-safe (`select!`): a half-read frame stays in the buffer for the next [`ReceiveHalf::receive`], a
-//! half-written one is finished by the next write.
+//! Every function here is cancel-safe (`select!`): a half-read frame stays in the buffer for the
+//! next [`ReceiveHalf::receive`], a half-written one is finished by the next write.
 
 use super::protocol::Protocol;
 use super::wire::Wire;
@@ -41,7 +43,8 @@ pub enum StreamError {
     /// The stream was reset, the connection broke, or the peer left the allow-list.
     #[error("the stream broke: {0}")]
     Io(#[from] io::Error),
-    /// The other side stopped without an end mark: it died, reset the stream, or the connection broke.
+    /// The other side stopped without an end mark: it died, reset the stream, or the connection
+    /// broke.
     #[error("the stream ended without an end mark, {buffered} bytes into a frame")]
     Cut { buffered: usize },
     /// A frame that is too large or that does not decode.
@@ -49,7 +52,8 @@ pub enum StreamError {
     Frame(#[from] codec::Error),
 }
 
-/// Both directions of a stream. Dropping it without [`Stream::close`] tells the peer that something went wrong.
+/// Both directions of a stream. Dropping it without [`Stream::close`] tells the peer that something
+/// went wrong.
 pub struct Stream {
     send: SendHalf,
     receive: ReceiveHalf,
@@ -61,7 +65,8 @@ pub struct SendHalf {
     /// The frame that is being sent. The bytes from `position` on are not written yet.
     outgoing: Vec<u8>,
     position: usize,
-    /// Whether the last write was raw bytes. If so, no end mark is sent, because the peer would read it as content.
+    /// Whether the last write was raw bytes. If so, no end mark is sent, because the peer would
+    /// read it as content.
     raw: bool,
 }
 
@@ -93,7 +98,11 @@ impl Stream {
                 position: 0,
                 raw: false,
             },
-            receive: ReceiveHalf { io: Guarded::new(read, origin), buffer: BytesMut::new(), ended: false },
+            receive: ReceiveHalf {
+                io: Guarded::new(read, origin),
+                buffer: BytesMut::new(),
+                ended: false,
+            },
         }
     }
 
@@ -121,25 +130,33 @@ impl Stream {
         self.send.close().await;
     }
 
-    /// Splits the stream into its halves, for use by two tasks, or by two branches of one `select!`.
+    /// Splits the stream into its halves, for use by two tasks, or by two branches of one
+    /// `select!`.
     pub fn split(self) -> (SendHalf, ReceiveHalf) {
         (self.send, self.receive)
     }
 }
 
 impl SendHalf {
-    /// Sends one frame; returns once it is handed to the connection, waiting while the peer does not read.
+    /// Sends one frame; returns once it is handed to the connection, waiting while the peer does
+    /// not read.
     pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), StreamError> {
         poll_fn(|cx| self.poll_drain(cx)).await?;
         let protocol = self.io.origin.protocol;
-        codec::encode_frame(&mut self.outgoing, protocol.frame_version(), value, protocol.frame_bytes_max())?;
+        codec::encode_frame(
+            &mut self.outgoing,
+            protocol.frame_version(),
+            value,
+            protocol.frame_bytes_max(),
+        )?;
         self.raw = false;
         poll_fn(|cx| self.poll_drain(cx)).await?;
         Ok(self.io.flush().await?)
     }
 
-    /// Closes the sending half cleanly. Writes the end mark after frames, but not after raw bytes, whose length the peer knows. Ignores
-    /// errors, and waits only briefly for a peer that does not read.
+    /// Closes the sending half cleanly. Writes the end mark after frames, but not after raw bytes,
+    /// whose length the peer knows. Ignores errors, and waits only briefly for a peer that does not
+    /// read.
     pub async fn close(&mut self) {
         let ending = async {
             poll_fn(|cx| self.poll_drain(cx)).await?;
@@ -151,7 +168,9 @@ impl SendHalf {
         match tokio::time::timeout(CLOSE_TIMEOUT, ending).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::trace!(%error, "stream was not closed in good order"),
-            Err(_) => tracing::debug!(peer = %self.io.origin.peer, "peer does not read; stream dropped"),
+            Err(_) => {
+                tracing::debug!(peer = %self.io.origin.peer, "peer does not read; stream dropped")
+            }
         }
     }
 
@@ -178,7 +197,8 @@ impl ReceiveHalf {
         self.buffer.advance(FRAME_PREFIX_BYTES);
         let body = self.buffer.split_to(length);
         let protocol = self.io.origin.protocol;
-        let value = codec::decode(protocol.frame_version(), &body, protocol.frame_bytes_max().into());
+        let value =
+            codec::decode(protocol.frame_version(), &body, protocol.frame_bytes_max().into());
         drop(body);
         if self.buffer.is_empty() && length > BUFFER_KEPT_BYTES {
             self.buffer = BytesMut::new();
@@ -209,7 +229,8 @@ impl ReceiveHalf {
                     }
                 }
             };
-            // Grow the buffer only as bytes arrive, so that a false length cannot force a large allocation.
+            // Grow the buffer only as bytes arrive, so that a false length cannot force a large
+            // allocation.
             if self.buffer.capacity() == self.buffer.len() {
                 self.buffer.reserve(missing.clamp(READ_FIRST_BYTES, READ_STEP_BYTES));
             }
@@ -238,7 +259,11 @@ impl AsyncRead for ReceiveHalf {
 }
 
 impl AsyncWrite for SendHalf {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_drain(cx))?;
         self.raw = true;
         Pin::new(&mut self.io).poll_write(cx, bytes)
@@ -249,7 +274,8 @@ impl AsyncWrite for SendHalf {
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
-    /// Ends this direction without an end mark; [`SendHalf::close`] is the orderly way after frames.
+    /// Ends this direction without an end mark; [`SendHalf::close`] is the orderly way after
+    /// frames.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.io).poll_shutdown(cx)
@@ -267,7 +293,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.send).poll_write(cx, bytes)
     }
 
@@ -280,8 +310,8 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// Wraps a stream half so that it fails as soon as its connection is given up, even if the connection cannot close cleanly because the peer
-/// does not read.
+/// Wraps a stream half so that it fails as soon as its connection is given up, even if the
+/// connection cannot close cleanly because the peer does not read.
 struct Guarded<I> {
     io: I,
     origin: Arc<Origin>,
@@ -299,7 +329,8 @@ impl<I> Guarded<I> {
         cx: &mut Context<'_>,
         act: impl FnOnce(&mut I, &mut Context<'_>) -> Poll<io::Result<R>>,
     ) -> Poll<io::Result<R>> {
-        let aborted = || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was given up");
+        let aborted =
+            || io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was given up");
         if self.origin.cut.is_cancelled() {
             return Poll::Ready(Err(aborted()));
         }
@@ -321,7 +352,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Guarded<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Guarded<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_guarded(cx, |io, cx| Pin::new(io).poll_write(cx, bytes))
     }
 

@@ -136,7 +136,10 @@ async fn roles_are_checked_at_both_ends() {
     }
     // The remote side refuses a worker that ignores the rules of its role.
     for protocol in [Protocol::Raft, Protocol::Files] {
-        let error = within("refusal", worker.open(coordinator.peer(), protocol)).await.map(drop).unwrap_err();
+        let error = within("refusal", worker.open(coordinator.peer(), protocol))
+            .await
+            .map(drop)
+            .unwrap_err();
         assert_eq!(error, OpenError::Refused { peer: coordinator.peer(), protocol });
         assert!(!error.is_retryable());
     }
@@ -147,13 +150,18 @@ async fn roles_are_checked_at_both_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protocol_nobody_accepts_is_not_served_yet() {
     let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
-    let error =
-        within("answer", worker.open(coordinator.peer(), Protocol::Session)).await.map(drop).unwrap_err();
+    let error = within("answer", worker.open(coordinator.peer(), Protocol::Session))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert_eq!(error, OpenError::NotServed);
     assert!(error.is_retryable());
 
     let incoming = coordinator.accept(Protocol::Session).unwrap();
-    assert!(matches!(coordinator.accept(Protocol::Session), Err(Error::AlreadyAccepted(Protocol::Session))));
+    assert!(matches!(
+        coordinator.accept(Protocol::Session),
+        Err(Error::AlreadyAccepted(Protocol::Session))
+    ));
     drop(incoming);
     echo(&coordinator, Protocol::Session);
     within("echo", echo_once(&worker, coordinator.peer(), Protocol::Session)).await.unwrap();
@@ -168,8 +176,10 @@ async fn a_stranger_gets_a_handshake_and_nothing_more() {
     stranger.set_allowed([(coordinator.peer(), Role::Coordinator)].into());
     stranger.add_address(coordinator.peer(), coordinator.addresses()[0].clone());
 
-    let error =
-        within("refusal", stranger.open(coordinator.peer(), Protocol::Data)).await.map(drop).unwrap_err();
+    let error = within("refusal", stranger.open(coordinator.peer(), Protocol::Data))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert_eq!(error, OpenError::ConnectionLost);
     assert!(error.is_retryable(), "it may be about to become a member");
 
@@ -183,7 +193,8 @@ async fn a_stranger_gets_a_handshake_and_nothing_more() {
     assert!(matches!(error, OpenError::NotAllowed { .. }));
 
     // Once added to the allow-list at run time, the stranger is served.
-    coordinator.set_allowed([(worker.peer(), Role::Worker), (stranger.peer(), Role::Worker)].into());
+    coordinator
+        .set_allowed([(worker.peer(), Role::Worker), (stranger.peer(), Role::Worker)].into());
     within("echo", echo_once(&stranger, coordinator.peer(), Protocol::Data)).await.unwrap();
 }
 
@@ -192,11 +203,17 @@ async fn a_removed_peer_is_cut() {
     let coordinator = start().await;
     let removed = start().await;
     let kept = start().await;
-    introduce(&[(&coordinator, Role::Coordinator), (&removed, Role::Worker), (&kept, Role::Worker)]);
+    introduce(&[
+        (&coordinator, Role::Coordinator),
+        (&removed, Role::Worker),
+        (&kept, Role::Worker),
+    ]);
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
-    let mut of_removed = within("open", removed.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut of_removed =
+        within("open", removed.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let (_, mut held) = within("accept", incoming.next()).await.unwrap();
-    let mut of_kept = within("open", kept.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut of_kept =
+        within("open", kept.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let (_, mut held_of_kept) = within("accept", incoming.next()).await.unwrap();
     let waiting = tokio::spawn(async move {
         let received = held.receive::<Message>().await;
@@ -213,8 +230,10 @@ async fn a_removed_peer_is_cut() {
     assert_eq!(event, ConnectionEvent::Disconnected(removed.peer()));
     let received = within("cut at the removed side", of_removed.receive::<Message>()).await;
     assert!(received.is_err(), "{received:?}");
-    let error =
-        within("refusal", removed.open(coordinator.peer(), Protocol::Session)).await.map(drop).unwrap_err();
+    let error = within("refusal", removed.open(coordinator.peer(), Protocol::Session))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert_eq!(error, OpenError::ConnectionLost);
 
     // The other peer is unaffected.
@@ -245,7 +264,8 @@ async fn a_flood_of_opens_does_not_end_the_connection() {
     let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
     echo(&worker, Protocol::Files);
     let mut session = coordinator.accept(Protocol::Session).unwrap();
-    let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut stream =
+        within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let (_, mut held) = within("accept", session.next()).await.unwrap();
     let opens = (0..1_000).map(|_| {
         let network = coordinator.clone();
@@ -264,7 +284,11 @@ async fn streams_per_peer_are_limited_and_come_back() {
     let coordinator = start().await;
     let worker = start().await;
     let other = start().await;
-    introduce(&[(&coordinator, Role::Coordinator), (&worker, Role::Worker), (&other, Role::Worker)]);
+    introduce(&[
+        (&coordinator, Role::Coordinator),
+        (&worker, Role::Worker),
+        (&other, Role::Worker),
+    ]);
     let mut incoming = coordinator.accept(Protocol::Data).unwrap();
     let mut held = Vec::new();
     for _ in 0..Protocol::Data.streams_per_peer_max() {
@@ -272,8 +296,10 @@ async fn streams_per_peer_are_limited_and_come_back() {
         held.push((mine, within("accept", incoming.next()).await.unwrap()));
     }
 
-    let error =
-        within("refusal", worker.open(coordinator.peer(), Protocol::Data)).await.map(drop).unwrap_err();
+    let error = within("refusal", worker.open(coordinator.peer(), Protocol::Data))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert_eq!(error, OpenError::Busy);
     assert!(error.is_retryable());
     // Another peer and another protocol have limits of their own.
@@ -285,8 +311,10 @@ async fn streams_per_peer_are_limited_and_come_back() {
     let (_mine, (_, accepted)) = held.pop().unwrap();
     let (send, receive) = accepted.split();
     drop(send);
-    let error =
-        within("refusal", worker.open(coordinator.peer(), Protocol::Data)).await.map(drop).unwrap_err();
+    let error = within("refusal", worker.open(coordinator.peer(), Protocol::Data))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert_eq!(error, OpenError::Busy);
     drop(receive);
     within("open", worker.open(coordinator.peer(), Protocol::Data)).await.unwrap();
@@ -299,7 +327,8 @@ async fn a_full_accept_queue_refuses_and_loses_nothing() {
     for _ in 0..5 {
         workers.push(start().await);
     }
-    let mut members: Vec<(&Network, Role)> = workers.iter().map(|worker| (worker, Role::Worker)).collect();
+    let mut members: Vec<(&Network, Role)> =
+        workers.iter().map(|worker| (worker, Role::Worker)).collect();
     members.push((&coordinator, Role::Coordinator));
     introduce(&members);
     let mut incoming = coordinator.accept(Protocol::Data).unwrap();
@@ -347,7 +376,8 @@ async fn bulk_both_ways_at_once() {
             send.close().await;
         }));
         tasks.push(tokio::spawn(async move {
-            let expected: Vec<u8> = (0..64 * 1024_usize).map(|i| (i % 251) as u8 ^ seed ^ 3).collect();
+            let expected: Vec<u8> =
+                (0..64 * 1024_usize).map(|i| (i % 251) as u8 ^ seed ^ 3).collect();
             assert_eq!(receive.receive::<u64>().await.unwrap(), Some(SIZE as u64));
             let mut block = vec![0; expected.len()];
             for _ in 0..SIZE / expected.len() {
@@ -389,9 +419,16 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
     let mut mine = within("open", a.open(b.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     let error = mine.send(&vec![0_u8; limit as usize]).await.unwrap_err();
-    assert!(matches!(error, StreamError::Frame(crate::protocol::codec::Error::TooLarge { .. })), "{error}");
+    assert!(
+        matches!(error, StreamError::Frame(crate::protocol::codec::Error::TooLarge { .. })),
+        "{error}"
+    );
     mine.send(&7_u8).await.unwrap();
-    assert_eq!(within("receive", theirs.receive::<u8>()).await.unwrap(), Some(7), "the stream lives on");
+    assert_eq!(
+        within("receive", theirs.receive::<u8>()).await.unwrap(),
+        Some(7),
+        "the stream lives on"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -423,7 +460,11 @@ async fn an_end_without_a_mark_is_not_clean() {
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     mine.send(&5_u8).await.unwrap();
     drop(mine);
-    assert_eq!(within("receive", theirs.receive::<u8>()).await.unwrap(), Some(5), "what was sent arrives");
+    assert_eq!(
+        within("receive", theirs.receive::<u8>()).await.unwrap(),
+        Some(5),
+        "what was sent arrives"
+    );
     let error = within("end", theirs.receive::<u8>()).await.unwrap_err();
     assert!(matches!(error, StreamError::Cut { buffered: 0 }), "{error}");
 }
@@ -437,10 +478,16 @@ async fn receive_may_be_dropped_in_the_middle_of_a_frame() {
     let message = Message::new(3, 5_000);
     let mut frame = Vec::new();
     let limit = Protocol::Data.frame_bytes_max();
-    crate::protocol::codec::encode_frame(&mut frame, Protocol::Data.frame_version(), &message, limit)
-        .unwrap();
+    crate::protocol::codec::encode_frame(
+        &mut frame,
+        Protocol::Data.frame_version(),
+        &message,
+        limit,
+    )
+    .unwrap();
     for part in frame.chunks(frame.len() / 3) {
-        let early = tokio::time::timeout(Duration::from_millis(20), theirs.receive::<Message>()).await;
+        let early =
+            tokio::time::timeout(Duration::from_millis(20), theirs.receive::<Message>()).await;
         assert!(early.is_err(), "a frame out of nothing");
         mine.write_all(part).await.unwrap();
         mine.flush().await.unwrap();
@@ -487,21 +534,28 @@ async fn another_key_at_a_known_address() {
     let expected = real.peer();
     echo(&real, Protocol::Session);
     echo(&impostor, Protocol::Session);
-    let members: BTreeMap<_, _> =
-        [(worker.peer(), Role::Worker), (impostor.peer(), Role::Coordinator), (expected, Role::Coordinator)]
-            .into();
+    let members: BTreeMap<_, _> = [
+        (worker.peer(), Role::Worker),
+        (impostor.peer(), Role::Coordinator),
+        (expected, Role::Coordinator),
+    ]
+    .into();
     for network in [&worker, &impostor, &real] {
         network.set_allowed(members.clone());
     }
     worker.add_address(expected, impostor.addresses()[0].clone());
-    let error = within("refusal", worker.open(expected, Protocol::Session)).await.map(drop).unwrap_err();
+    let error =
+        within("refusal", worker.open(expected, Protocol::Session)).await.map(drop).unwrap_err();
     match &error {
-        OpenError::WrongPeer { peer, found, .. } => assert_eq!((*peer, *found), (expected, impostor.peer())),
+        OpenError::WrongPeer { peer, found, .. } => {
+            assert_eq!((*peer, *found), (expected, impostor.peer()))
+        }
         other => panic!("{other}"),
     }
     assert!(!error.is_retryable());
 
-    // With the right address beside the wrong one, the peer is found, whichever of the two connects first.
+    // With the right address beside the wrong one, the peer is found, whichever of the two connects
+    // first.
     worker.add_address(expected, real.addresses()[0].clone());
     worker.add_address(expected, impostor.addresses()[0].clone());
     within("echo", echo_once(&worker, expected, Protocol::Session)).await.unwrap();
@@ -514,7 +568,10 @@ async fn both_sides_dial_at_the_same_time() {
         echo(&a, Protocol::Raft);
         echo(&b, Protocol::Raft);
         let (from_a, from_b) = within("echo", async {
-            tokio::join!(echo_once(&a, b.peer(), Protocol::Raft), echo_once(&b, a.peer(), Protocol::Raft))
+            tokio::join!(
+                echo_once(&a, b.peer(), Protocol::Raft),
+                echo_once(&b, a.peer(), Protocol::Raft)
+            )
         })
         .await;
         assert_eq!((from_a, from_b), (Ok(()), Ok(())));
@@ -525,7 +582,8 @@ async fn both_sides_dial_at_the_same_time() {
 async fn shutdown_ends_everything_in_order() {
     let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
-    let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut stream =
+        within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let accepted = within("accept", incoming.next()).await.unwrap();
     within("shutdown", coordinator.shutdown()).await;
     within("shutdown", coordinator.shutdown()).await;
@@ -534,8 +592,10 @@ async fn shutdown_ends_everything_in_order() {
     drop(accepted);
     let error = coordinator.open(worker.peer(), Protocol::Data).await.map(drop).unwrap_err();
     assert_eq!(error, OpenError::ShutDown);
-    let error =
-        within("refusal", worker.open(coordinator.peer(), Protocol::Session)).await.map(drop).unwrap_err();
+    let error = within("refusal", worker.open(coordinator.peer(), Protocol::Session))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert!(matches!(error, OpenError::Unreachable { .. }), "{error}");
 }
 
@@ -543,8 +603,10 @@ async fn shutdown_ends_everything_in_order() {
 async fn start_tells_why_it_cannot_listen() {
     let first = start().await;
     let taken = first.addresses()[0].clone();
-    let error =
-        Network::start(Config::new(Identity::ephemeral(), vec![taken.clone()])).await.map(drop).unwrap_err();
+    let error = Network::start(Config::new(Identity::ephemeral(), vec![taken.clone()]))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert!(error.to_string().contains(&taken.to_string()), "{error}");
     assert!(error.to_string().contains("in use"), "{error}");
 }
@@ -565,13 +627,16 @@ async fn a_change_of_role_ends_what_the_old_role_held() {
     let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
     echo(&coordinator, Protocol::Raft);
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
-    let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut stream =
+        within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let _held = within("accept", incoming.next()).await.unwrap();
     coordinator.set_allowed([(worker.peer(), Role::Coordinator)].into());
     assert!(within("cut", stream.receive::<u8>()).await.is_err());
     within("echo", echo_once(&worker, coordinator.peer(), Protocol::Raft)).await.unwrap();
-    let error =
-        within("refusal", worker.open(coordinator.peer(), Protocol::Session)).await.map(drop).unwrap_err();
+    let error = within("refusal", worker.open(coordinator.peer(), Protocol::Session))
+        .await
+        .map(drop)
+        .unwrap_err();
     assert!(matches!(error, OpenError::Refused { .. }), "{error}");
 }
 
@@ -579,7 +644,8 @@ async fn a_change_of_role_ends_what_the_old_role_held() {
 async fn a_network_ends_with_its_last_handle() {
     let (coordinator, worker) = pair(Role::Coordinator, Role::Worker).await;
     let mut incoming = coordinator.accept(Protocol::Session).unwrap();
-    let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
+    let mut stream =
+        within("open", worker.open(coordinator.peer(), Protocol::Session)).await.unwrap();
     let _held = within("accept", incoming.next()).await.unwrap();
     drop(coordinator);
     assert!(within("end", incoming.next()).await.is_none());

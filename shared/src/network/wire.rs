@@ -19,7 +19,11 @@ impl From<libp2p::Stream> for Wire {
 }
 
 impl AsyncRead for Wire {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Wire::Swarm(stream) => Pin::new(stream).poll_read(cx, out),
             Wire::Memory(stream) => Pin::new(stream).poll_read(cx, out),
@@ -28,7 +32,11 @@ impl AsyncRead for Wire {
 }
 
 impl AsyncWrite for Wire {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Wire::Swarm(stream) => Pin::new(stream).poll_write(cx, bytes),
             Wire::Memory(stream) => Pin::new(stream).poll_write(cx, bytes),

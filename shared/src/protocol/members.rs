@@ -48,7 +48,10 @@ mod tests {
         let nobody = Member { peer: "nobody".into(), ..good.clone() };
         let known = read(&[good.clone(), nobody, odd, good]);
         assert_eq!(known.len(), 2);
-        assert_eq!(known[0], ParsedMember { peer: a, role: Role::Coordinator, addresses: vec![address] });
+        assert_eq!(
+            known[0],
+            ParsedMember { peer: a, role: Role::Coordinator, addresses: vec![address] }
+        );
         assert_eq!((known[1].peer, known[1].addresses.len()), (b, ADDRESSES_MAX - 3));
     }
 }

@@ -1,4 +1,5 @@
-//! Content addressing: the hashes that identify a file's bytes. Does no I/O; `lote_shared::chunks` stores the bytes on disk.
+//! Content addressing: the hashes that identify a file's bytes. Does no I/O; `lote_shared::chunks`
+//! stores the bytes on disk.
 
 pub mod manifest;
 pub mod tree;

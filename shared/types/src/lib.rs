@@ -1,9 +1,11 @@
-//! Lote's data types: plain data that is stored or sent, and its single encoding. No runtime, network or disk.
+//! Lote's data types: plain data that is stored or sent, and its single encoding. No runtime,
+//! network or disk.
 //!
 //! * [`model`]: ids, states, files, time and outcomes.
 //! * [`spec`]: users' specifications of pools, jobs, schedules and tasks.
 //! * [`versions`]: the data formats that older releases store and send.
-//! * [`protocol`]: versioned messages between members, and the codec that encodes them and limits their size.
+//! * [`protocol`]: versioned messages between members, and the codec that encodes them and limits
+//!   their size.
 //! * [`content`]: identifiers for the content of a file.
 //! * [`software`]: this build's version name.
 //! * [`typed`]: parsers for user input, such as durations and amounts of memory.

@@ -2,7 +2,8 @@
 //!
 //! * [`build`]: which build a coordinator is, and what it supports.
 //! * [`condition`]: a coordinator's health, and the state of file replication.
-//! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point to bincode.
+//! * [`codec`]: bincode with a format byte, a schema version and a size limit. The only entry point
+//!   to bincode.
 //! * [`host`]: the messages of a host's session with the leader.
 //! * [`members`]: the member list that members exchange.
 //! * [`people`]: a worker's requests on behalf of the users of its machine.

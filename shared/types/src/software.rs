@@ -1,10 +1,12 @@
-//! The name of this build: one word, by which an operator tells the builds of a cluster's members apart.
+//! The name of this build: one word, by which an operator tells the builds of a cluster's members
+//! apart.
 
 use std::sync::OnceLock;
 
 static NAME: OnceLock<&str> = OnceLock::new();
 
-/// Sets the build's name at startup, if the program knows more than its version number. Only the first call has an effect.
+/// Sets the build's name at startup, if the program knows more than its version number. Only the
+/// first call has an effect.
 pub fn set_name(name: &'static str) {
     NAME.get_or_init(|| name);
 }

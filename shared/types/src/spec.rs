@@ -1,15 +1,19 @@
-//! Specs: the pools, jobs, schedules and tasks as users submit them (`docs/development/decisions/0029-one-shape.md`).
+//! Specs: the pools, jobs, schedules and tasks as users submit them
+//! (`docs/development/decisions/0029-one-shape.md`).
 //!
-//! The same spec type is used in the request, on disk and on the host. Inside bincode a spec is JSON text, so fields can be added: a new
-//! field with `#[serde(default, skip_serializing_if = "is_default")]` does not change the bytes of specs that do not use it. The fixed
-//! formats of older releases are in [`crate::versions`].
+//! The same spec type is used in the request, on disk and on the host. Inside bincode a spec is
+//! JSON text, so fields can be added: a new field with
+//! `#[serde(default, skip_serializing_if = "is_default")]` does not change the bytes of specs that
+//! do not use it. The fixed formats of older releases are in [`crate::versions`].
 
-/// Implements `Serialize` and `Deserialize` for a type that derives them with `#[serde(remote = "Self")]`. The type becomes an object in
-/// JSON, and a JSON string in bincode, because bincode has no field names and so cannot omit a field.
+/// Implements `Serialize` and `Deserialize` for a type that derives them with
+/// `#[serde(remote = "Self")]`. The type becomes an object in JSON, and a JSON string in bincode,
+/// because bincode has no field names and so cannot omit a field.
 macro_rules! stored_as_text {
     ($spec:ident) => {
         impl $spec {
-            // The two JSON conversions are not generic, so they compile here, at this crate's opt-level, not in every caller.
+            // The two JSON conversions are not generic, so they compile here, at this crate's
+            // opt-level, not in every caller.
             fn to_text(&self) -> serde_json::Result<String> {
                 serde_json::to_string(self)
             }
@@ -29,7 +33,9 @@ macro_rules! stored_as_text {
         }
 
         impl<'de> serde::Deserialize<'de> for $spec {
-            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<$spec, D::Error> {
+            fn deserialize<D: serde::Deserializer<'de>>(
+                deserializer: D,
+            ) -> Result<$spec, D::Error> {
                 if deserializer.is_human_readable() {
                     return $spec::deserialize(deserializer);
                 }
@@ -54,7 +60,9 @@ pub use job::{AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, Rel
 pub use patch::{JobPatch, PoolPatch, PoolRulesPatch, SchedulePatch};
 pub use pool::{AutoScale, PoolSpec, StartTask};
 pub use schedule::ScheduleSpec;
-pub use start::{ClusterHold, Hold, IfNever, JobDependency, OtherJob, StartChange, StartConditions, Until};
+pub use start::{
+    ClusterHold, Hold, IfNever, JobDependency, OtherJob, StartChange, StartConditions, Until,
+};
 pub use task::{MultiInstance, TaskSpec};
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

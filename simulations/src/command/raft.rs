@@ -1,4 +1,5 @@
-//! `lote sim raft`: runs the consensus simulation over many seeds until the first violation, or replays one seed.
+//! `lote sim raft`: runs the consensus simulation over many seeds until the first violation, or
+//! replays one seed.
 
 use super::planted;
 use anyhow::Result;
@@ -40,7 +41,9 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
     let stop = AtomicBool::new(false);
     let (tell, told) = mpsc::sync_channel(64);
     let bar = ProgressBar::new(what.seeds);
-    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left")?);
+    bar.set_style(ProgressStyle::with_template(
+        "{bar:40} {pos}/{len} seeds  {per_sec}  {eta} left",
+    )?);
     let mut sums = Counts::default().named();
     let mut runs = 0;
     let mut virtual_ms = 0;
@@ -55,7 +58,10 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= what.seeds
                         || tell
-                            .send(run_with(what.first + number, Options { bug, ..Options::default() }))
+                            .send(run_with(
+                                what.first + number,
+                                Options { bug, ..Options::default() },
+                            ))
                             .is_err()
                     {
                         return;
@@ -67,7 +73,9 @@ fn sweep(what: &Raft, bug: Option<Bug>) -> Result<Option<Report>> {
         for report in told {
             runs += 1;
             virtual_ms += report.virtual_ms;
-            sums.iter_mut().zip(report.counts.named()).for_each(|((_, sum), (_, count))| *sum += count);
+            sums.iter_mut()
+                .zip(report.counts.named())
+                .for_each(|((_, sum), (_, count))| *sum += count);
             bar.inc(1);
             // Keep the lowest failing seed, regardless of which run finished first.
             if !report.is_clean() && found.as_ref().is_none_or(|found| report.seed < found.seed) {

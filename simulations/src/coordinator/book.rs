@@ -1,12 +1,14 @@
-//! A single copy of the cluster state that all simulated coordinators share, as they do for most seeds.
+//! A single copy of the cluster state that all simulated coordinators share, as they do for most
+//! seeds.
 //!
-//! All coordinators apply the same entries and get the same results. So the first coordinator to apply an entry does it for the others,
-//! which reuse its replies, events and counts. This module checks that all of them have the same entry. It does not check that applying the
-//! entry again, or loading the stored state, gives the same result: for that, some seeds give each coordinator its own state
-//! ([`SharedClusterState::is_for`]), and those runs compare everything.
+//! All coordinators apply the same entries and get the same results. So the first coordinator to
+//! apply an entry does it for the others, which reuse its replies, events and counts. This module
+//! checks that all of them have the same entry. It does not check that applying the entry again, or
+//! loading the stored state, gives the same result: for that, some seeds give each coordinator its
+//! own state ([`SharedClusterState::is_for`]), and those runs compare everything.
 //!
-//! The leader reads the state while it decides. A leader that was cut off keeps reading the state as it was at that time; the next leader
-//! continues with a copy.
+//! The leader reads the state while it decides. A leader that was cut off keeps reading the state
+//! as it was at that time; the next leader continues with a copy.
 
 use super::ENTRIES_KEPT;
 use super::raft::{Entry, LogPosition};
@@ -20,7 +22,8 @@ use lote_shared::protocol::codec;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-/// With seeds 1, 17, 33, … each coordinator has its own copy of the state; with other seeds they share one.
+/// With seeds 1, 17, 33, … each coordinator has its own copy of the state; with other seeds they
+/// share one.
 const APART: u64 = 16;
 
 /// The rows of a store. A hash map, because writes are far more frequent than ordered scans.
@@ -101,8 +104,8 @@ pub struct SharedClusterState {
 }
 
 impl SharedClusterState {
-    /// Whether the coordinators share one state in this run. A single coordinator that may crash has its own state and restarts from its
-    /// rows.
+    /// Whether the coordinators share one state in this run. A single coordinator that may crash
+    /// has its own state and restarts from its rows.
     pub fn is_for(seed: u64, scenario: &Scenario) -> bool {
         let is_quiet = scenario.faults.rates.is_empty() && scenario.faults.planned.is_empty();
         is_quiet || (scenario.cluster.coordinators > 1 && seed % APART != 1)
@@ -137,19 +140,21 @@ impl SharedClusterState {
         self.came(index).map(|came| came.seen).unwrap_or_default()
     }
 
-    /// Records that coordinator `by` has flushed all entries up to `up_to`. The index decreases if the coordinator lost its disk.
+    /// Records that coordinator `by` has flushed all entries up to `up_to`. The index decreases if
+    /// the coordinator lost its disk.
     pub fn flushed(&mut self, by: u32, up_to: u64) {
         self.flushed.insert(by, up_to);
         let all_have = self.flushed.values().min().copied().unwrap_or(0);
-        // Keep the results of all entries that the logs still hold: a coordinator that loses its disk replays them.
+        // Keep the results of all entries that the logs still hold: a coordinator that loses its
+        // disk replays them.
         let needed = all_have.saturating_sub(ENTRIES_KEPT);
         while self.came.front().is_some_and(|came| came.place.index < needed) {
             self.came.pop_front();
         }
     }
 
-    /// Returns the result of an entry. If no coordinator has applied the entry yet, applies it and also returns its writes. `state` is the
-    /// coordinator's view of the state if it leads.
+    /// Returns the result of an entry. If no coordinator has applied the entry yet, applies it and
+    /// also returns its writes. `state` is the coordinator's view of the state if it leads.
     pub fn apply(
         &mut self,
         entry: &Entry,
@@ -162,12 +167,18 @@ impl SharedClusterState {
             // Drop this reference first, or `make_mut` would copy the state.
             let looks = state.take().is_some();
             let mut batch = Batch::in_memory(entry.commands.len());
-            let came = Arc::new(AppliedEntry::of(entry, Arc::make_mut(&mut self.cluster), bug, &mut batch));
+            let came = Arc::new(AppliedEntry::of(
+                entry,
+                Arc::make_mut(&mut self.cluster),
+                bug,
+                &mut batch,
+            ));
             self.came.push_back(Arc::clone(&came));
             *state = looks.then(|| Arc::clone(&self.cluster));
             return Ok((came, Some(batch)));
         }
-        let came = self.came(index).cloned().ok_or_else(|| format!("nobody knows entry {index}"))?;
+        let came =
+            self.came(index).cloned().ok_or_else(|| format!("nobody knows entry {index}"))?;
         if came.place != entry.place {
             return Err(format!(
                 "entry {index} is of term {term}, and of term {} elsewhere",
@@ -176,12 +187,15 @@ impl SharedClusterState {
         }
         match state {
             Some(state) if index == newest => *state = Arc::clone(&self.cluster),
-            // This coordinator leads, but another has already applied the entry: apply it again to this leader's own copy.
+            // This coordinator leads, but another has already applied the entry: apply it again to
+            // this leader's own copy.
             Some(state) => {
                 let mut batch = Batch::in_memory(entry.commands.len());
                 let again = AppliedEntry::of(entry, Arc::make_mut(state), bug, &mut batch);
                 if again.replies != came.replies {
-                    return Err(format!("entry {index} came to something else when it was applied again"));
+                    return Err(format!(
+                        "entry {index} came to something else when it was applied again"
+                    ));
                 }
             }
             None => {}

@@ -1,5 +1,5 @@
-//! A coordinator's rows on its simulated disk. As in the real store, a crash rolls the rows back to the last flush, and
-//! replaying the log restores the later changes.
+//! A coordinator's rows on its simulated disk. As in the real store, a crash rolls the rows back to
+//! the last flush, and replaying the log restores the later changes.
 
 use super::book::Rows;
 use crate::simulation::World;

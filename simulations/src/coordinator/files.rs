@@ -1,5 +1,5 @@
-//! Tells hosts where to download a large file from, as `data::swarm` does. Only the leader holds the distribution plan, so a new leader
-//! starts with an empty one.
+//! Tells hosts where to download a large file from, as `data::swarm` does. Only the leader holds
+//! the distribution plan, so a new leader starts with an empty one.
 
 use super::Coordinator;
 use crate::links::FILE;
@@ -13,15 +13,19 @@ impl Coordinator {
     pub(super) fn on_swarm(&mut self, world: &mut World, id: SessionId, request: Request) {
         let now_ms = self.clock_ms(world);
         let Some((_, leader)) = self.led() else { return };
-        let Some(host) = leader.connections.get(&id).map(|connection| peer(connection.peer.into())) else {
+        let Some(host) = leader.connections.get(&id).map(|connection| peer(connection.peer.into()))
+        else {
             return;
         };
         let plan = &mut leader.files;
         let mut sources = match request {
-            Request::Want { content, length, have, .. } => plan.want(now_ms, content, length, host, have),
+            Request::Want { content, length, have, .. } => {
+                plan.want(now_ms, content, length, host, have)
+            }
             Request::Failed { source, why } => {
-                let source =
-                    source.and_then(|source| source.parse().ok()).map_or(Source::Coordinator, Source::Host);
+                let source = source
+                    .and_then(|source| source.parse().ok())
+                    .map_or(Source::Coordinator, Source::Host);
                 plan.failed(now_ms, FILE, host, source, why)
             }
             Request::Progress { have } => return plan.progress(FILE, host, have),
@@ -33,7 +37,9 @@ impl Coordinator {
         }
         let told = sources.into_iter().map(|source| match source {
             Source::Coordinator => wire::Source::Coordinator,
-            Source::Host(peer) => wire::Source::Host { peer: peer.to_string(), addresses: Vec::new() },
+            Source::Host(peer) => {
+                wire::Source::Host { peer: peer.to_string(), addresses: Vec::new() }
+            }
         });
         let told = Response::Sources(told.collect());
         world.send(id, Side::Coordinator, Packet::Sources(told));

@@ -1,8 +1,10 @@
 //! Client requests. Every coordinator serves every request, whether or not it leads.
 //!
-//! A coordinator forwards a change to the leader and answers once it has applied the change itself. Until then it resends the change to the
-//! current leader under the same idempotency key, so the log may contain the change twice. For a read, the coordinator asks the leader for
-//! its commit index, the leader confirms its leadership with a majority, and the coordinator answers once it has applied that index.
+//! A coordinator forwards a change to the leader and answers once it has applied the change itself.
+//! Until then it resends the change to the current leader under the same idempotency key, so the
+//! log may contain the change twice. For a read, the coordinator asks the leader for its commit
+//! index, the leader confirms its leadership with a majority, and the coordinator answers once it
+//! has applied that index.
 
 use super::book::StateSummary;
 use super::leader::Waiter;
@@ -39,11 +41,13 @@ struct Change {
 struct Read {
     request: u64,
     until_ms: u64,
-    /// The index that this coordinator must apply before it answers; `None` until the leader has sent it.
+    /// The index that this coordinator must apply before it answers; `None` until the leader has
+    /// sent it.
     index: Option<u64>,
 }
 
-/// A request for the commit index, from any coordinator. The leader holds it until a majority confirms the leadership.
+/// A request for the commit index, from any coordinator. The leader holds it until a majority
+/// confirms the leadership.
 #[derive(Debug)]
 struct PendingRead {
     from: u32,
@@ -98,7 +102,8 @@ impl Coordinator {
         self.look_at_requests(world);
     }
 
-    /// A unique idempotency key, made of the coordinator's number, the process's epoch and a counter.
+    /// A unique idempotency key, made of the coordinator's number, the process's epoch and a
+    /// counter.
     pub(super) fn next_key(&mut self) -> IdempotencyKey {
         let process = u128::from(self.number) << 96 | u128::from(self.epoch) << 64;
         let number = self.process.as_mut().map_or(0, |process| {
@@ -108,8 +113,8 @@ impl Coordinator {
         IdempotencyKey(process | u128::from(number))
     }
 
-    /// Sends the current leader the requests that the leader has not received or has not answered in time. Fails
-    /// requests past their deadline.
+    /// Sends the current leader the requests that the leader has not received or has not answered
+    /// in time. Fails requests past their deadline.
     pub(super) fn look_at_requests(&mut self, world: &mut World) {
         let now_ms = self.clock_ms(world);
         let term = self.raft.term();
@@ -120,8 +125,9 @@ impl Coordinator {
         let front = &mut process.front;
         let late = front.changes.extract_if(.., |_, change| change.until_ms <= now_ms);
         let mut given_up: Vec<u64> = late.map(|(_, change)| change.request).collect();
-        given_up
-            .extend(front.reads.extract_if(.., |_, read| read.until_ms <= now_ms).map(|(_, it)| it.request));
+        given_up.extend(
+            front.reads.extract_if(.., |_, read| read.until_ms <= now_ms).map(|(_, it)| it.request),
+        );
 
         let mut commands = Vec::new();
         let leader = leader.filter(|leader| *leader != me || leads);
@@ -135,14 +141,20 @@ impl Coordinator {
                 commands.push(change.command.clone());
             }
         }
-        let reads: Vec<u64> =
-            front.reads.iter().filter(|(_, read)| read.index.is_none()).map(|(read, _)| *read).collect();
+        let reads: Vec<u64> = front
+            .reads
+            .iter()
+            .filter(|(_, read)| read.index.is_none())
+            .map(|(read, _)| *read)
+            .collect();
         let is_busy = !front.changes.is_empty() || !front.reads.is_empty();
         if is_busy && !front.is_watched {
             front.is_watched = true;
             self.timer(world, AGAIN_MS / 2, Timer::Front);
         }
-        given_up.into_iter().for_each(|request| answer(world, request, client::Answer::Unavailable));
+        given_up
+            .into_iter()
+            .for_each(|request| answer(world, request, client::Answer::Unavailable));
         match leader {
             Some(leader) if leader == me => {
                 self.take_forwarded(world, commands);
@@ -153,9 +165,9 @@ impl Coordinator {
                     world.counts.forwarded += commands.len() as u64;
                     self.send(world, leader, PeerMessage::Forward(commands));
                 }
-                reads
-                    .into_iter()
-                    .for_each(|read| self.send(world, leader, PeerMessage::AskIndex { from: me, read }));
+                reads.into_iter().for_each(|read| {
+                    self.send(world, leader, PeerMessage::AskIndex { from: me, read })
+                });
             }
             None => {}
         }
@@ -168,25 +180,32 @@ impl Coordinator {
         self.look_at_requests(world);
     }
 
-    /// Queues client commands, local or forwarded, for the next entry. A non-leader drops them, and the sender retries.
+    /// Queues client commands, local or forwarded, for the next entry. A non-leader drops them, and
+    /// the sender retries.
     pub(super) fn take_forwarded(&mut self, world: &mut World, commands: Vec<Command>) {
-        let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else { return };
+        let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else {
+            return;
+        };
         process.gathered.extend(commands);
         self.begin_entry(world);
     }
 
-    /// Records the commit index for a read and asks a majority to confirm that this coordinator still leads.
+    /// Records the commit index for a read and asks a majority to confirm that this coordinator
+    /// still leads.
     pub(super) fn ask_quorum(&mut self, world: &mut World, from: u32, read: u64) {
         let at_ms = self.clock_ms(world);
         let index = self.raft.committed();
-        let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else { return };
+        let Some(process) = self.process.as_mut().filter(|process| process.leader.is_some()) else {
+            return;
+        };
         process.front.asked.push(PendingRead { from, read, index, at_ms });
         let words = self.raft.round(at_ms);
         self.say_words(world, words);
         self.answer_reads(world);
     }
 
-    /// Answers the index requests that a majority has confirmed, and the reads whose index is applied.
+    /// Answers the index requests that a majority has confirmed, and the reads whose index is
+    /// applied.
     pub(super) fn answer_reads(&mut self, world: &mut World) {
         let now_ms = self.clock_ms(world);
         let is_blind = world.is_sabotaged(Sabotage::ReadWithoutQuorum);

@@ -1,8 +1,10 @@
-//! State that only the leader has: the actor tree of one term. The coordinator builds the tree once it has applied the term's first entry,
-//! and thus all earlier ones, and drops it on losing leadership. The tree's proposals enter the log in that term or not at all.
+//! State that only the leader has: the actor tree of one term. The coordinator builds the tree once
+//! it has applied the term's first entry, and thus all earlier ones, and drops it on losing
+//! leadership. The tree's proposals enter the log in that term or not at all.
 //!
-//! This module replaces the actors of `lote_coordinator::pools`. The same cores ([`lote_coordinator::leader`]) make the decisions; this
-//! module carries out their effects, with the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
+//! This module replaces the actors of `lote_coordinator::pools`. The same cores
+//! ([`lote_coordinator::leader`]) make the decisions; this module carries out their effects, with
+//! the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
 //! connections.
 
 use super::book::AppliedEntry;
@@ -103,13 +105,15 @@ pub enum Waiter {
 #[derive(Debug)]
 pub struct Leader {
     pub term: u64,
-    /// Waiters for proposed commands, in ascending key order. Commands are mostly applied in the same order.
+    /// Waiters for proposed commands, in ascending key order. Commands are mostly applied in the
+    /// same order.
     waiters: VecDeque<(IdempotencyKey, Waiter)>,
     pub hosts: Hosts,
     pub connections: BTreeMap<SessionId, Connection>,
     /// Number of connections per host.
     pub connected: BTreeMap<u32, u32>,
-    /// Maps each probed session to the new session that claims to be the same host. The probe checks whether the old one is alive.
+    /// Maps each probed session to the new session that claims to be the same host. The probe
+    /// checks whether the old one is alive.
     pub asked: BTreeMap<SessionId, SessionId>,
     pub groups: BTreeMap<PoolKey, PoolGroup>,
     next_generation: u64,
@@ -143,7 +147,8 @@ impl Leader {
 }
 
 impl Coordinator {
-    /// Builds the leader's actor tree when this coordinator starts to lead a term, and drops the tree when the leadership ends.
+    /// Builds the leader's actor tree when this coordinator starts to lead a term, and drops the
+    /// tree when the leadership ends.
     pub(super) fn follow_leadership(&mut self, world: &mut World) {
         let term = self.raft.leads().then(|| self.raft.term());
         if let Some(reign) = self.reign()
@@ -151,7 +156,8 @@ impl Coordinator {
         {
             self.step_down(world);
         }
-        let is_settled = self.process.as_ref().is_some_and(|process| Some(process.applied.term) == term);
+        let is_settled =
+            self.process.as_ref().is_some_and(|process| Some(process.applied.term) == term);
         if let Some(term) = term.filter(|_| is_settled && self.reign().is_none()) {
             self.take_office(world, term);
         }
@@ -167,7 +173,8 @@ impl Coordinator {
         if let Some(book) = &world.book {
             process.cluster = book.state(process.applied.index);
         }
-        // Another coordinator may briefly be ahead in the shared state; wait until this one has caught up.
+        // Another coordinator may briefly be ahead in the shared state; wait until this one has
+        // caught up.
         let Some(cluster) = &process.cluster else { return };
         world.counts.leaderships += 1;
         let lease_ms = world.scenario.cluster.lease_ms;
@@ -213,17 +220,21 @@ impl Coordinator {
         if world.book.is_some() {
             process.cluster = None;
         }
-        // Client changes are resent to the next leader; the pending proposals of the leader's own actors are discarded.
+        // Client changes are resent to the next leader; the pending proposals of the leader's own
+        // actors are discarded.
         process.gathered.clear();
         process.front.deposed();
         world.counts.depositions += 1;
-        world.note(self.source(), "deposed", &leader.term.to_le_bytes(), || format!("term {}", leader.term));
+        world.note(self.source(), "deposed", &leader.term.to_le_bytes(), || {
+            format!("term {}", leader.term)
+        });
         for session in leader.into_sessions() {
             world.close(session, crate::world::Side::Coordinator, false);
         }
     }
 
-    /// Simulates an operator who reboots a node of this host, with or without waiting for its tasks.
+    /// Simulates an operator who reboots a node of this host, with or without waiting for its
+    /// tasks.
     pub fn reboot_node(&mut self, world: &mut World, host: u32) {
         let option = if world.chance.coin() {
             DeallocationOption::Requeue
@@ -233,7 +244,10 @@ impl Coordinator {
         let Some((cluster, _)) = self.led() else { return };
         let host = cluster.host_by_peer(&peer(host.into()).to_string()).map(|host| host.key);
         let node = host.and_then(|host| cluster.nodes_on_host(host).next());
-        let Some((node, pool)) = node.and_then(|node| Some((node, cluster.pool(node.pool)?))) else { return };
+        let Some((node, pool)) = node.and_then(|node| Some((node, cluster.pool(node.pool)?)))
+        else {
+            return;
+        };
         let account = node.account;
         let pool = pool.id.clone();
         let node = node.id.clone();
@@ -254,7 +268,8 @@ impl Coordinator {
                 self.tree_timer(world, TICK_MS, Timer::Tick);
             }
             Timer::Check => {
-                let pools = self.led().map(|(_, leader)| leader.groups.keys().copied().collect::<Vec<_>>());
+                let pools =
+                    self.led().map(|(_, leader)| leader.groups.keys().copied().collect::<Vec<_>>());
                 pools.into_iter().flatten().for_each(|pool| self.wake(world, pool));
                 self.tree_timer(world, CHECK_MS, Timer::Check);
             }
@@ -265,7 +280,9 @@ impl Coordinator {
                 }
                 self.await_news(world);
             }
-            Timer::Group { pool, generation, work } => self.on_group_work(world, pool, generation, work),
+            Timer::Group { pool, generation, work } => {
+                self.on_group_work(world, pool, generation, work)
+            }
             Timer::Launch { session, node, attempts } => {
                 if let Some(message) = self.chunk(world, node, &attempts) {
                     self.say(world, session, message);
@@ -285,8 +302,15 @@ impl Coordinator {
         }
     }
 
-    /// Proposes a command for the leader's actors. The command enters the log in this term or not at all.
-    pub(super) fn propose(&mut self, world: &mut World, account: AccountId, action: Action, waiter: Waiter) {
+    /// Proposes a command for the leader's actors. The command enters the log in this term or not
+    /// at all.
+    pub(super) fn propose(
+        &mut self,
+        world: &mut World,
+        account: AccountId,
+        action: Action,
+        waiter: Waiter,
+    ) {
         let key = self.next_key();
         let Some(process) = &mut self.process else { return };
         let Some(leader) = &mut process.leader else { return };
@@ -302,10 +326,13 @@ impl Coordinator {
             Waiter::Nobody => {}
             Waiter::Client(request) => front::answer_change(world, request, reply),
             Waiter::Handshake(session) => self.replied(world, session, reply),
-            // The leader acknowledges a report even if the state machine refused the report: a resend would change nothing.
+            // The leader acknowledges a report even if the state machine refused the report: a
+            // resend would change nothing.
             Waiter::Report(session, number) => self.durable(world, session, number),
             Waiter::Hosts(proposal) => {
-                self.decide(world, |core, now, cluster| core.on_answer(now, cluster, &proposal, true));
+                self.decide(world, |core, now, cluster| {
+                    core.on_answer(now, cluster, &proposal, true)
+                });
             }
             Waiter::Group { pool, generation, decision } => {
                 let group = self.led().and_then(|(_, leader)| leader.groups.get_mut(&pool));
@@ -325,7 +352,8 @@ impl Coordinator {
 
     // ---- state events ----
 
-    /// Delivers an entry's events to the actors, at once or after a short delay. The state may have advanced by then.
+    /// Delivers an entry's events to the actors, at once or after a short delay. The state may have
+    /// advanced by then.
     pub(super) fn news(&mut self, world: &mut World, came: &Arc<AppliedEntry>) {
         let Some((_, leader)) = self.led() else { return };
         if came.events.is_empty() {
@@ -359,13 +387,17 @@ impl Coordinator {
                 }
                 News::PoolChanged(pool) | News::Dispatch(pool) => self.wake(world, *pool),
                 News::NodeFreed { pool, node } => {
-                    if let Some(group) = self.led().and_then(|(_, leader)| leader.groups.get_mut(pool)) {
+                    if let Some(group) =
+                        self.led().and_then(|(_, leader)| leader.groups.get_mut(pool))
+                    {
                         group.core.on_node_changed(*node);
                     }
                     self.wake(world, *pool);
                 }
                 News::NodeRemoved { pool, node } => {
-                    if let Some(group) = self.led().and_then(|(_, leader)| leader.groups.get_mut(pool)) {
+                    if let Some(group) =
+                        self.led().and_then(|(_, leader)| leader.groups.get_mut(pool))
+                    {
                         group.core.on_node_gone(*node);
                     }
                 }
@@ -407,7 +439,11 @@ impl Coordinator {
             Effect::Reboot { session, node, asked } => {
                 let grant = self.led().and_then(|(cluster, _)| parcel::grant(world, cluster, node));
                 if let Some(grant) = grant {
-                    self.say(world, SessionId(session), LeaderMessage::Reboot { grant: grant.into(), asked });
+                    self.say(
+                        world,
+                        SessionId(session),
+                        LeaderMessage::Reboot { grant: grant.into(), asked },
+                    );
                 }
             }
             Effect::End { session } => self.end_soon(world, SessionId(session)),
@@ -420,7 +456,8 @@ impl Coordinator {
                 }
                 self.wake(world, pool);
             }
-            Effect::Propose(Proposal::HostLost { .. }) if world.is_sabotaged(Sabotage::ForgetHostLoss) => {}
+            Effect::Propose(Proposal::HostLost { .. })
+                if world.is_sabotaged(Sabotage::ForgetHostLoss) => {}
             Effect::Propose(proposal) => {
                 world.counts.hosts_lost += u64::from(matches!(proposal, Proposal::HostLost { .. }));
                 let mut actions = proposal.actions();
@@ -439,8 +476,10 @@ impl Coordinator {
 
     /// Drops every pool's actor group and rebuilds it from the state.
     pub fn restart_groups(&mut self, world: &mut World) {
-        let pools: Vec<PoolKey> =
-            self.led().map(|(_, leader)| leader.groups.keys().copied().collect()).unwrap_or_default();
+        let pools: Vec<PoolKey> = self
+            .led()
+            .map(|(_, leader)| leader.groups.keys().copied().collect())
+            .unwrap_or_default();
         for pool in pools {
             self.build_group(world, pool);
         }
@@ -464,11 +503,21 @@ impl Coordinator {
         {
             let generation = group.generation;
             let pause_ms = group.core.pause_ms(now);
-            self.tree_timer(world, pause_ms, Timer::Group { pool, generation, work: GroupWork::Plan });
+            self.tree_timer(
+                world,
+                pause_ms,
+                Timer::Group { pool, generation, work: GroupWork::Plan },
+            );
         }
     }
 
-    fn on_group_work(&mut self, world: &mut World, pool: PoolKey, generation: u64, work: GroupWork) {
+    fn on_group_work(
+        &mut self,
+        world: &mut World,
+        pool: PoolKey,
+        generation: u64,
+        work: GroupWork,
+    ) {
         let now = self.now(world);
         let Some((cluster, leader)) = self.led() else { return };
         // Ignore work for an earlier generation of the group.
@@ -534,7 +583,9 @@ impl Coordinator {
                     self.decide(world, |core, _, cluster| core.tell(cluster, node, message));
                     continue;
                 }
-                Decision::Assign { .. } | Decision::AssignGang { .. } | Decision::AssignParts { .. } => {}
+                Decision::Assign { .. }
+                | Decision::AssignGang { .. }
+                | Decision::AssignParts { .. } => {}
             }
             let command = self.led().and_then(|(cluster, _)| decision.command(cluster));
             let waiter = Waiter::Group { pool, generation, decision };
@@ -562,7 +613,8 @@ impl Coordinator {
         let now = self.wall(world);
         let Some((cluster, leader)) = self.led() else { return };
         let due = leader.scaling.look(now, cluster);
-        let mut actions: Vec<Action> = due.formulas.iter().filter_map(|formula| formula.run()).collect();
+        let mut actions: Vec<Action> =
+            due.formulas.iter().filter_map(|formula| formula.run()).collect();
         if due.count_all || !due.uncounted.is_empty() {
             let mut sums = TaskSums::default();
             let mut after = None;

@@ -1,4 +1,5 @@
-//! Builds the task chunks and node grants for hosts from the in-memory state and stored task specs, as the real coordinator does.
+//! Builds the task chunks and node grants for hosts from the in-memory state and stored task specs,
+//! as the real coordinator does.
 
 use crate::sabotage::Sabotage;
 use crate::simulation::World;
@@ -8,7 +9,8 @@ use lote_shared::model::{AttemptRef, NodeKey};
 use lote_shared::protocol::codec;
 use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
 
-/// Builds the message that assigns attempts to a node, skipping attempts that are no longer valid. `row` reads a stored row by key.
+/// Builds the message that assigns attempts to a node, skipping attempts that are no longer valid.
+/// `row` reads a stored row by key.
 pub fn launch<'a>(
     cluster: &Cluster,
     row: impl Fn(&[u8]) -> Option<&'a [u8]>,
@@ -17,8 +19,10 @@ pub fn launch<'a>(
 ) -> Option<LeaderMessage> {
     LaunchBatch::of(cluster, attempts).into_message(node, |one| {
         let task = one.whole().task;
-        let stored = || read_task_spec(one.account, task, |key| Ok::<_, codec::Error>(row(key))).ok()?;
-        let mut spec = one.spec.clone().or_else(|| cluster.array_task_spec(task)).or_else(stored)?;
+        let stored =
+            || read_task_spec(one.account, task, |key| Ok::<_, codec::Error>(row(key))).ok()?;
+        let mut spec =
+            one.spec.clone().or_else(|| cluster.array_task_spec(task)).or_else(stored)?;
         let shape = |(_, member): &(_, GangMember)| member.shape(&mut spec, &Catalogue::default());
         let part = one.member.as_ref().map_or(Part::Whole, shape);
         Some((spec, part))

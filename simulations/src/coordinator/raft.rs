@@ -1,13 +1,17 @@
-//! A small Raft implementation with openraft's guarantees: terms, votes, and entries that a majority has on stable storage. The simulator's
-//! first tier runs thousands of instances; the second tier checks the same guarantees on the real openraft.
+//! A small Raft implementation with openraft's guarantees: terms, votes, and entries that a
+//! majority has on stable storage. The simulator's first tier runs thousands of instances; the
+//! second tier checks the same guarantees on the real openraft.
 //!
-//! The code does no I/O: it takes received messages and completed syncs, and returns the messages to send. As in
-//! production, one entry is in flight at a time, and the next entry batches all waiting commands.
+//! The code does no I/O: it takes received messages and completed syncs, and returns the messages
+//! to send. As in production, one entry is in flight at a time, and the next entry batches all
+//! waiting commands.
 //!
-//! The term, the vote and the synced part of the log survive a crash. Some unsynced entries may survive too.
+//! The term, the vote and the synced part of the log survive a crash. Some unsynced entries may
+//! survive too.
 //!
-//! A member that lost its disk has forgotten its votes and entries. It stays a non-voting learner until it holds an entry that the leader
-//! committed without its help. By then a majority of the other members holds everything that it may have forgotten.
+//! A member that lost its disk has forgotten its votes and entries. It stays a non-voting learner
+//! until it holds an entry that the leader committed without its help. By then a majority of the
+//! other members holds everything that it may have forgotten.
 
 use lote_coordinator::state::Command;
 use lote_shared::model::Timestamp;
@@ -35,7 +39,8 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
-/// A Raft message. `round_ms` is the send time by the leader's clock, which followers echo in their replies.
+/// A Raft message. `round_ms` is the send time by the leader's clock, which followers echo in their
+/// replies.
 #[derive(Debug, Clone)]
 pub enum Word {
     /// A vote request, with the last position of the candidate's log.
@@ -53,7 +58,8 @@ pub enum Word {
         round_ms: u64,
         learns: bool,
     },
-    /// The follower rejects the entries, because an earlier entry is missing or different. Its log may match up to `up_to`.
+    /// The follower rejects the entries, because an earlier entry is missing or different. Its log
+    /// may match up to `up_to`.
     Gap {
         up_to: u64,
         round_ms: u64,
@@ -106,7 +112,11 @@ impl Log {
     }
 
     fn place(&self, index: u64) -> Option<LogPosition> {
-        if index == self.base.index { Some(self.base) } else { self.get(index).map(|entry| entry.place) }
+        if index == self.base.index {
+            Some(self.base)
+        } else {
+            self.get(index).map(|entry| entry.place)
+        }
     }
 
     /// Removes all entries after `index`.
@@ -125,7 +135,8 @@ struct Follower {
     confirmed_ms: u64,
     /// Whether the follower needs entries that the leader has already purged.
     is_behind: bool,
-    /// For a learner: the entry that the other members must commit, and the learner must store, before it counts towards a majority.
+    /// For a learner: the entry that the other members must commit, and the learner must store,
+    /// before it counts towards a majority.
     learns_up_to: Option<u64>,
 }
 
@@ -213,13 +224,16 @@ impl Raft {
         self.committed
     }
 
-    /// Returns the entry if it is committed, synced locally, and not purged. The local sync keeps the rows from getting
-    /// ahead of the log on the same disk.
+    /// Returns the entry if it is committed, synced locally, and not purged. The local sync keeps
+    /// the rows from getting ahead of the log on the same disk.
     pub fn entry(&self, index: u64) -> Option<Arc<Entry>> {
-        (index <= self.committed.min(self.log.synced)).then(|| self.log.get(index).cloned()).flatten()
+        (index <= self.committed.min(self.log.synced))
+            .then(|| self.log.get(index).cloned())
+            .flatten()
     }
 
-    /// Returns the position of entry `index`, or of the last purged entry if the log does not have `index`.
+    /// Returns the position of entry `index`, or of the last purged entry if the log does not have
+    /// `index`.
     pub fn place(&self, index: u64) -> LogPosition {
         self.log.place(index).unwrap_or(self.log.base)
     }
@@ -240,7 +254,8 @@ impl Raft {
         self.log.last().index > self.committed
     }
 
-    /// Purges entries up to `up_to`, which must be applied and flushed. Retains `keep` of them for lagging members.
+    /// Purges entries up to `up_to`, which must be applied and flushed. Retains `keep` of them for
+    /// lagging members.
     pub fn purge(&mut self, up_to: u64, keep: u64) {
         let up_to = up_to.min(self.committed).min(self.log.synced).saturating_sub(keep);
         while self.log.base.index < up_to
@@ -250,7 +265,8 @@ impl Raft {
         }
     }
 
-    /// Simulates a crash that `kept` unsynced entries survive. Afterwards, entries up to `applied` are known to be committed.
+    /// Simulates a crash that `kept` unsynced entries survive. Afterwards, entries up to `applied`
+    /// are known to be committed.
     pub fn crash(&mut self, kept: u64, applied: u64) {
         let left = self.log.synced + kept.min(self.log.last().index - self.log.synced);
         self.log.truncate(left);
@@ -265,9 +281,11 @@ impl Raft {
         self.log.last().index - self.log.synced
     }
 
-    /// If member `gone` was this follower's leader, allows an election without waiting for the timeout, and returns true.
+    /// If member `gone` was this follower's leader, allows an election without waiting for the
+    /// timeout, and returns true.
     pub fn leader_is_gone(&mut self, gone: u32) -> bool {
-        let is_ours = matches!(self.role, Role::Follower { leader: Some(leader), .. } if leader == gone);
+        let is_ours =
+            matches!(self.role, Role::Follower { leader: Some(leader), .. } if leader == gone);
         if is_ours {
             self.heard_ms = None;
         }
@@ -300,7 +318,8 @@ impl Raft {
         let next = self.log.last().index + 1;
         let follower = |member| (member, Follower { next, ..Follower::default() });
         self.role = Role::Leader(self.others().map(follower).collect());
-        // Append an empty entry: committing an entry of the new term also commits all earlier entries.
+        // Append an empty entry: committing an entry of the new term also commits all earlier
+        // entries.
         self.append(now, Vec::new());
         self.spread(now_ms)
     }
@@ -311,7 +330,8 @@ impl Raft {
         self.heard_ms = None;
     }
 
-    /// Appends an entry to the leader's log. The caller must then send the messages from [`Raft::spread`].
+    /// Appends an entry to the leader's log. The caller must then send the messages from
+    /// [`Raft::spread`].
     pub fn append(&mut self, now: Timestamp, commands: Vec<Command>) -> u64 {
         let place = LogPosition { term: self.term, index: self.log.last().index + 1 };
         self.log.entries.push_back(Arc::new(Entry { place, now, commands }));
@@ -333,14 +353,22 @@ impl Raft {
         let last = self.log.last().index;
         let committed = self.committed;
         let Role::Leader(followers) = &mut self.role else { return Vec::new() };
-        // Rewind only followers that have acknowledged an entry: the logs of the other followers are still unknown.
+        // Rewind only followers that have acknowledged an entry: the logs of the other followers
+        // are still unknown.
         let known = followers.values_mut().filter(|follower| follower.stored > 0);
         known.for_each(|follower| follower.next = follower.stored + 1);
-        let learns = |follower: &Follower, known| follower.learns_up_to.is_some_and(|up_to| up_to <= known);
+        let learns =
+            |follower: &Follower, known| follower.learns_up_to.is_some_and(|up_to| up_to <= known);
         let ready = |follower: &Follower| learns(follower, committed.min(follower.stored));
-        let admitted: Vec<u32> =
-            followers.iter().filter(|(_, follower)| ready(follower)).map(|(member, _)| *member).collect();
-        if followers.values().any(|follower| follower.learns_up_to.is_some() && !learns(follower, last)) {
+        let admitted: Vec<u32> = followers
+            .iter()
+            .filter(|(_, follower)| ready(follower))
+            .map(|(member, _)| *member)
+            .collect();
+        if followers
+            .values()
+            .any(|follower| follower.learns_up_to.is_some() && !learns(follower, last))
+        {
             let now = self.log.entries.back().map_or(Timestamp(0), |entry| entry.now);
             self.append(now, Vec::new());
         }
@@ -357,8 +385,10 @@ impl Raft {
             follower.is_behind = follower.next <= log.base.index;
             follower.next = follower.next.max(log.base.index + 1);
             let before = log.place(follower.next - 1).unwrap_or(log.base);
-            let entries: Vec<_> =
-                (follower.next..).map_while(|index| log.get(index).cloned()).take(ENTRIES_MAX).collect();
+            let entries: Vec<_> = (follower.next..)
+                .map_while(|index| log.get(index).cloned())
+                .take(ENTRIES_MAX)
+                .collect();
             follower.next += entries.len() as u64;
             (*member, Word::Append { before, entries, committed, round_ms: now_ms })
         })
@@ -381,10 +411,14 @@ impl Raft {
         }
     }
 
-    /// Returns the send time of the last heartbeat round that a majority answered, by the leader's clock.
+    /// Returns the send time of the last heartbeat round that a majority answered, by the leader's
+    /// clock.
     pub fn quorum_ms(&self, now_ms: u64) -> u64 {
         let Role::Leader(followers) = &self.role else { return 0 };
-        self.majority(now_ms, followers.values().map(|follower| follower.counts(follower.confirmed_ms)))
+        self.majority(
+            now_ms,
+            followers.values().map(|follower| follower.counts(follower.confirmed_ms)),
+        )
     }
 
     /// Returns the greatest value that a majority of the members has reached.
@@ -396,10 +430,15 @@ impl Raft {
 
     fn count(&mut self) {
         let Role::Leader(followers) = &self.role else { return };
-        let stored = self
-            .majority(self.log.synced, followers.values().map(|follower| follower.counts(follower.stored)));
-        // Commit only at an entry of this term: an entry of an earlier term can be overwritten even if a majority has it.
-        if stored > self.committed && self.log.place(stored).is_some_and(|place| place.term == self.term) {
+        let stored = self.majority(
+            self.log.synced,
+            followers.values().map(|follower| follower.counts(follower.stored)),
+        );
+        // Commit only at an entry of this term: an entry of an earlier term can be overwritten even
+        // if a majority has it.
+        if stored > self.committed
+            && self.log.place(stored).is_some_and(|place| place.term == self.term)
+        {
             self.committed = stored;
         }
     }
@@ -415,7 +454,8 @@ impl Raft {
             (self.term, self.voted, self.role) = (term, None, ALONE);
         }
         if term < self.term {
-            // Tell an outdated leader the current term. Ignore other outdated messages: an answer would not help an old candidate.
+            // Tell an outdated leader the current term. Ignore other outdated messages: an answer
+            // would not help an old candidate.
             let told = matches!(word, Word::Append { .. });
             return if told {
                 vec![(from, Word::Gap { up_to: 0, round_ms: 0, learns: self.learns })]
@@ -461,7 +501,8 @@ impl Raft {
                 let base = self.log.base.index;
                 let next = self.log.last().index + 1;
                 let Some(follower) = self.follower(from) else { return Vec::new() };
-                // Exclude a learner from majorities: it may have voted for another leader and forgotten that vote.
+                // Exclude a learner from majorities: it may have voted for another leader and
+                // forgotten that vote.
                 follower.learns_up_to = learns.then(|| follower.learns_up_to.unwrap_or(next));
                 follower.next = (up_to + 1).min(follower.next);
                 follower.stored = follower.stored.min(up_to);
@@ -492,7 +533,8 @@ impl Raft {
             Role::Follower { leader: Some(leader), matching, .. } if *leader == from => *matching,
             _ => 0,
         };
-        // Purged entries count as matching: they were committed, so the leader has the same entries.
+        // Purged entries count as matching: they were committed, so the leader has the same
+        // entries.
         let fits = before.index <= base || self.log.place(before.index) == Some(before);
         if !fits {
             self.role = Role::Follower { leader: Some(from), matching: known, round_ms };
@@ -530,7 +572,8 @@ impl Raft {
         followers.iter_mut().filter_map(take).collect()
     }
 
-    /// Records that the leader's snapshot up to `up_to` was installed. The log continues after that position.
+    /// Records that the leader's snapshot up to `up_to` was installed. The log continues after that
+    /// position.
     pub fn install(&mut self, from: u32, up_to: LogPosition) {
         self.log = Log { base: up_to, entries: VecDeque::new(), synced: up_to.index };
         self.committed = self.committed.max(up_to.index);

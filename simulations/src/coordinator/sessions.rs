@@ -26,7 +26,8 @@ const SLOW: u32 = 50_000;
 const SLOW_END_MS: u64 = 3_000;
 /// The longest delay, in milliseconds, until the leader's actors learn of a new session.
 const UP_MS: u64 = 10;
-/// How long a connected host has to prove that it is alive when another machine claims its identity.
+/// How long a connected host has to prove that it is alive when another machine claims its
+/// identity.
 const ALIVE_WITHIN_MS: u64 = 2_000;
 
 #[derive(Debug)]
@@ -34,7 +35,8 @@ pub struct Connection {
     /// The number of the host's machine, which also serves as its peer id.
     pub peer: u32,
     stage: Stage,
-    /// The session's protocol state. It only counts outgoing messages: a message that the host missed is not resent.
+    /// The session's protocol state. It only counts outgoing messages: a message that the host
+    /// missed is not resent.
     session: Session<()>,
     acks: Acks,
 }
@@ -43,7 +45,8 @@ pub struct Connection {
 enum Stage {
     /// Waiting for the host's `Hello` message.
     Greeting,
-    /// Waiting to see whether the host's old session answers, which would mean that two machines share the host's identity.
+    /// Waiting to see whether the host's old session answers, which would mean that two machines
+    /// share the host's identity.
     Probing(Box<Handshake>),
     /// Waiting for the reply to a command of the handshake.
     Proposing(Box<Handshake>),
@@ -66,7 +69,8 @@ impl Coordinator {
         if let Some((_, leader)) = self.led() {
             let stage = Stage::Greeting;
             let acks = Acks::default();
-            let connection = Connection { peer, stage, session: Session::new(Limits::default()), acks };
+            let connection =
+                Connection { peer, stage, session: Session::new(Limits::default()), acks };
             leader.connections.insert(session, connection);
             *leader.connected.entry(peer).or_default() += 1;
         }
@@ -88,9 +92,10 @@ impl Coordinator {
             Packet::Hello(hello) => self.hello(world, id, *hello),
             Packet::Swarm(request) => self.on_swarm(world, id, request),
             Packet::FromHost(frame) => self.heard(world, id, *frame),
-            Packet::Elsewhere(_) | Packet::Welcome(_) | Packet::Sources(_) | Packet::FromLeader(_) => {
-                self.end(world, id)
-            }
+            Packet::Elsewhere(_)
+            | Packet::Welcome(_)
+            | Packet::Sources(_)
+            | Packet::FromLeader(_) => self.end(world, id),
         }
     }
 
@@ -114,11 +119,14 @@ impl Coordinator {
         self.shake_hands(world, id, Box::new(Handshake::new(peer, hello)), Response::Begin);
     }
 
-    /// Continues the handshake of session `id` after the host's old session has ended or stayed silent.
+    /// Continues the handshake of session `id` after the host's old session has ended or stayed
+    /// silent.
     pub(super) fn probed(&mut self, world: &mut World, id: SessionId) {
         let Some(connection) = self.connection(id) else { return };
         match std::mem::replace(&mut connection.stage, Stage::Greeting) {
-            Stage::Probing(handshake) => self.shake_hands(world, id, handshake, Response::IsCopied(false)),
+            Stage::Probing(handshake) => {
+                self.shake_hands(world, id, handshake, Response::IsCopied(false))
+            }
             stage => connection.stage = stage,
         }
     }
@@ -127,7 +135,9 @@ impl Coordinator {
     pub(super) fn replied(&mut self, world: &mut World, id: SessionId, reply: Reply) {
         let Some(connection) = self.connection(id) else { return };
         match std::mem::replace(&mut connection.stage, Stage::Greeting) {
-            Stage::Proposing(handshake) => self.shake_hands(world, id, handshake, Response::Reply(reply)),
+            Stage::Proposing(handshake) => {
+                self.shake_hands(world, id, handshake, Response::Reply(reply))
+            }
             _ => self.end(world, id),
         }
     }
@@ -149,19 +159,25 @@ impl Coordinator {
                 }
                 Request::Probe { host, boot } => {
                     let other = leader.hosts.on_hello(now, host, id.0, boot).map(SessionId);
-                    if let Some(other) = other.filter(|other| leader.connections.contains_key(other)) {
+                    if let Some(other) =
+                        other.filter(|other| leader.connections.contains_key(other))
+                    {
                         leader.asked.insert(other, id);
                         self.set_stage(id, Stage::Probing(handshake));
                         return self.tree_timer(world, ALIVE_WITHIN_MS, Timer::Unanswered(id));
                     }
                     Response::IsCopied(false)
                 }
-                Request::CheckNewest { host } => Response::IsNewest(leader.hosts.is_newest(host, id.0)),
+                Request::CheckNewest { host } => {
+                    Response::IsNewest(leader.hosts.is_newest(host, id.0))
+                }
                 Request::Propose { account, action } => {
                     self.set_stage(id, Stage::Proposing(handshake));
                     return self.propose(world, account, action, Waiter::Handshake(id));
                 }
-                Request::Welcome { host, boot, plan } => return self.welcome(world, id, (host, boot), plan),
+                Request::Welcome { host, boot, plan } => {
+                    return self.welcome(world, id, (host, boot), plan);
+                }
                 Request::Reject(_) => return self.end(world, id),
             };
         }
@@ -173,8 +189,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends a host the `Welcome` message. Messages from the host are buffered until the tasks to resend are read and
-    /// the actors know the session.
+    /// Sends a host the `Welcome` message. Messages from the host are buffered until the tasks to
+    /// resend are read and the actors know the session.
     fn welcome(
         &mut self,
         world: &mut World,
@@ -191,7 +207,11 @@ impl Coordinator {
             host,
             lease_ms,
             now,
-            grants: plan.nodes.iter().filter_map(|node| parcel::grant(world, cluster, *node)).collect(),
+            grants: plan
+                .nodes
+                .iter()
+                .filter_map(|node| parcel::grant(world, cluster, *node))
+                .collect(),
             keep: plan.keep.clone(),
             storage_endpoints: Vec::new(),
             members: Vec::new(),
@@ -208,7 +228,8 @@ impl Coordinator {
         self.tree_timer(world, delay_ms, Timer::Up(id));
     }
 
-    /// Makes `id` the host's active session, resends lost task chunks and handles the buffered frames.
+    /// Makes `id` the host's active session, resends lost task chunks and handles the buffered
+    /// frames.
     pub(super) fn up(&mut self, world: &mut World, id: SessionId) {
         let Some(connection) = self.connection(id) else { return };
         let stage = std::mem::replace(&mut connection.stage, Stage::Greeting);
@@ -351,7 +372,8 @@ impl Coordinator {
         }
     }
 
-    /// Ends a session after a delay: the real session is a separate task, which accepts the host's messages until that task is notified.
+    /// Ends a session after a delay: the real session is a separate task, which accepts the host's
+    /// messages until that task is notified.
     pub(super) fn end_soon(&mut self, world: &mut World, id: SessionId) {
         let late_ms = if world.chance.chance(SLOW) { SLOW_END_MS } else { END_MS };
         let delay_ms = world.chance.between(0, late_ms);
@@ -395,7 +417,11 @@ fn admit(peer: String) -> Action {
         machine: String::new(),
         replaces: None,
     };
-    Action::MemberAdmit { token: None, admission: Box::new(admission), replacing: Replacing::AtOnce }
+    Action::MemberAdmit {
+        token: None,
+        admission: Box::new(admission),
+        replacing: Replacing::AtOnce,
+    }
 }
 
 /// Counts the reports that are not about the latest attempt of their task.
@@ -403,7 +429,8 @@ fn fenced(cluster: &Cluster, attempts: &[AttemptReport]) -> u64 {
     attempts.iter().filter(|report| cluster.run(report.attempt).is_none()).count() as u64
 }
 
-/// Rewrites reports to name the latest attempt, as if the leader did not check which attempt they are about.
+/// Rewrites reports to name the latest attempt, as if the leader did not check which attempt they
+/// are about.
 fn take_for_latest(cluster: &Cluster, node: &mut NodeKey, attempts: &mut [AttemptReport]) {
     for report in &mut *attempts {
         if let Some(task) = cluster.task(report.attempt.task) {

@@ -1,7 +1,8 @@
 //! A host's simulated keeper. It follows the real keeper's rules, but its processes are simulated.
 //!
-//! The keeper survives a crash of its worker, but not a power loss, which also loses some unacknowledged exits. At the lease deadline that
-//! the worker last set, the keeper kills all processes that must not outlive the lease, without the worker's help.
+//! The keeper survives a crash of its worker, but not a power loss, which also loses some
+//! unacknowledged exits. At the lease deadline that the worker last set, the keeper kills all
+//! processes that must not outlive the lease, without the worker's help.
 
 use super::process::Lifetime;
 use litemap::LiteMap;
@@ -64,7 +65,8 @@ struct Process<C> {
     outlives_lease: bool,
 }
 
-/// The simulated keeper. `C` is opaque data that a worker stores with each attempt, so that a restarted worker can adopt the attempt.
+/// The simulated keeper. `C` is opaque data that a worker stores with each attempt, so that a
+/// restarted worker can adopt the attempt.
 #[derive(Debug)]
 pub struct Keeper<C> {
     running: LiteMap<AttemptRef, Process<C>>,
@@ -81,7 +83,8 @@ impl<C: Clone> Keeper<C> {
         Keeper { running: LiteMap::new(), exits, deadline_ms: None, is_shutting_down: false }
     }
 
-    /// Simulates a power loss, and returns the exits that survive. `on_disk` decides whether each exit had reached the disk.
+    /// Simulates a power loss, and returns the exits that survive. `on_disk` decides whether each
+    /// exit had reached the disk.
     pub fn power_loss(self, mut on_disk: impl FnMut() -> bool) -> Vec<Exit> {
         self.exits.values().map(|(exit, _)| *exit).filter(|_| on_disk()).collect()
     }
@@ -115,11 +118,18 @@ impl<C: Clone> Keeper<C> {
     }
 
     /// Starts a process. An attempt that is known is not started again.
-    pub fn spawn(&mut self, now_ms: u64, attempt: AttemptRef, context: C, lifetime: Lifetime) -> Effects {
+    pub fn spawn(
+        &mut self,
+        now_ms: u64,
+        attempt: AttemptRef,
+        context: C,
+        lifetime: Lifetime,
+    ) -> Effects {
         if self.running.contains_key(&attempt) || self.exits.contains_key(&attempt) {
             return Effects::new();
         }
-        // Refuse to start a process after the lease deadline: a worker that was paused may not know that the deadline has passed.
+        // Refuse to start a process after the lease deadline: a worker that was paused may not know
+        // that the deadline has passed.
         if self.is_shutting_down || self.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
             return smallvec![Effect::Refused(attempt)];
         }
@@ -128,7 +138,8 @@ impl<C: Clone> Keeper<C> {
             let ends = Timer::Ends { attempt, exit_code: lifetime.exit_code };
             effects.push(Effect::At(now_ms + run_ms, ends));
         }
-        self.running.insert(attempt, Process { lifetime, context, ending: None, outlives_lease: false });
+        self.running
+            .insert(attempt, Process { lifetime, context, ending: None, outlives_lease: false });
         effects
     }
 
@@ -157,7 +168,8 @@ impl<C: Clone> Keeper<C> {
         }
     }
 
-    /// Resumes after a machine freeze. If the lease expired during the freeze, the affected processes die before they can run again.
+    /// Resumes after a machine freeze. If the lease expired during the freeze, the affected
+    /// processes die before they can run again.
     pub fn thaw(&mut self, now_ms: u64) -> Effects {
         if self.deadline_ms.is_none_or(|deadline| deadline > now_ms) {
             return Effects::new();
@@ -181,7 +193,13 @@ impl<C: Clone> Keeper<C> {
         attempts.into_iter().flat_map(end).collect()
     }
 
-    fn end_for(&mut self, now_ms: u64, attempt: AttemptRef, cause: Cause, grace_ms: u64) -> Effects {
+    fn end_for(
+        &mut self,
+        now_ms: u64,
+        attempt: AttemptRef,
+        cause: Cause,
+        grace_ms: u64,
+    ) -> Effects {
         let Some(process) = self.running.get_mut(&attempt) else { return Effects::new() };
         if process.ending.is_none() || cause == Cause::Deadline {
             process.ending = Some(cause);
@@ -195,7 +213,8 @@ impl<C: Clone> Keeper<C> {
 
     fn died(&mut self, attempt: AttemptRef, exit_code: i32, cause: Cause) -> Effects {
         let Some(process) = self.running.remove(&attempt) else { return Effects::new() };
-        // Once SIGTERM was sent, report the reason for the signal as the cause, even if the process ended by itself.
+        // Once SIGTERM was sent, report the reason for the signal as the cause, even if the process
+        // ended by itself.
         let exit = Exit { attempt, exit_code, cause: process.ending.unwrap_or(cause) };
         self.exits.insert(attempt, (exit, Some(process.context)));
         smallvec![Effect::Died(attempt, exit_code), Effect::Exited(exit)]
@@ -220,8 +239,13 @@ mod tests {
         AttemptRef { task: TaskKey(task), attempt: Attempt(1) }
     }
 
-    /// Fires the keeper's timers up to `until_ms`. Returns the process exits as (time, task, cause).
-    fn run(keeper: &mut Keeper<u64>, mut timers: Vec<(u64, Timer)>, until_ms: u64) -> Vec<(u64, u64, Cause)> {
+    /// Fires the keeper's timers up to `until_ms`. Returns the process exits as (time, task,
+    /// cause).
+    fn run(
+        keeper: &mut Keeper<u64>,
+        mut timers: Vec<(u64, Timer)>,
+        until_ms: u64,
+    ) -> Vec<(u64, u64, Cause)> {
         let mut deaths = Vec::new();
         timers.sort_by_key(|(at_ms, _)| *at_ms);
         while let Some((at_ms, timer)) =

@@ -1,4 +1,5 @@
-//! The behaviour of simulated task processes: their run time, their exit code, and their reaction to SIGTERM.
+//! The behaviour of simulated task processes: their run time, their exit code, and their reaction
+//! to SIGTERM.
 
 use crate::scenario::JobScenario;
 use crate::world::Random;
@@ -19,14 +20,18 @@ pub struct Lifetime {
     pub slots: u16,
 }
 
-/// Returns how long an attempt's coordination command takes to exit with 0. Its background processes keep running.
+/// Returns how long an attempt's coordination command takes to exit with 0. Its background
+/// processes keep running.
 pub fn coordination_ms(random: Random, attempt: AttemptRef) -> u64 {
-    random.short_stream("coordination", &[attempt.task.0, u64::from(attempt.attempt.0)]).between(20, 2_000)
+    random
+        .short_stream("coordination", &[attempt.task.0, u64::from(attempt.attempt.0)])
+        .between(20, 2_000)
 }
 
 impl Lifetime {
     pub fn of(random: Random, job: &JobScenario, attempt: AttemptRef, slots: u16) -> Lifetime {
-        let mut stream = random.short_stream("process", &[attempt.task.0, u64::from(attempt.attempt.0)]);
+        let mut stream =
+            random.short_stream("process", &[attempt.task.0, u64::from(attempt.attempt.0)]);
         let run_ms = job.run_time_ms.draw(&mut stream);
         let hangs = stream.chance(job.hanging);
         let fails = stream.chance(job.failing);
@@ -38,7 +43,8 @@ impl Lifetime {
         Lifetime { run_ms, exit_code, term_ms, slots }
     }
 
-    /// Makes the process run until it is killed, which is how the keeper sees a coordination command.
+    /// Makes the process run until it is killed, which is how the keeper sees a coordination
+    /// command.
     pub fn without_end(self) -> Lifetime {
         Lifetime { run_ms: None, ..self }
     }

@@ -1,8 +1,9 @@
-//! The simulated worker process: drives `NodeMachine` and `AttemptMachine`, and runs the host's end of the session.
+//! The simulated worker process: drives `NodeMachine` and `AttemptMachine`, and runs the host's end
+//! of the session.
 //!
-//! The worker searches for the leader as the real one does ([`Search`]), sends a `Hello` message with its inventory,
-//! and follows the leader's orders. After a crash the next worker recovers from the keeper (processes,
-//! exits, contexts) and the node journals.
+//! The worker searches for the leader as the real one does ([`Search`]), sends a `Hello` message
+//! with its inventory, and follows the leader's orders. After a crash the next worker recovers from
+//! the keeper (processes, exits, contexts) and the node journals.
 
 mod download;
 mod idling;
@@ -51,7 +52,8 @@ pub enum Timer {
     Directories(NodeKey),
     Wiped(NodeKey),
     Prepared(AttemptRef),
-    /// The coordination command of a multi-node task exits with 0; ignored if the attempt has ended.
+    /// The coordination command of a multi-node task exits with 0; ignored if the attempt has
+    /// ended.
     Returned(AttemptRef),
     AttemptTick(AttemptRef),
     LookIfIdle(AttemptRef),
@@ -83,7 +85,8 @@ impl From<NodeMachine> for Node {
     }
 }
 
-/// Attempt data that a worker stores with the keeper, so that a restarted worker can adopt the attempt.
+/// Attempt data that a worker stores with the keeper, so that a restarted worker can adopt the
+/// attempt.
 #[derive(Debug, Clone)]
 pub struct Context {
     node: NodeKey,
@@ -98,7 +101,8 @@ struct Running {
     idle: Option<IdleWatch>,
 }
 
-/// The node and the finished attempts that one message reports; stored until the leader acknowledges the message.
+/// The node and the finished attempts that one message reports; stored until the leader
+/// acknowledges the message.
 type EndedAttempts = Option<(NodeKey, SmallVec<[AttemptRef; 2]>)>;
 
 fn ends_of(message: &HostMessage) -> EndedAttempts {
@@ -302,7 +306,12 @@ impl Worker {
         }
     }
 
-    fn heard(&mut self, bench: &mut WorkerEnvironment, session: SessionId, frame: Frame<LeaderMessage>) {
+    fn heard(
+        &mut self,
+        bench: &mut WorkerEnvironment,
+        session: SessionId,
+        frame: Frame<LeaderMessage>,
+    ) {
         match frame {
             Frame::Lease(lease) => self.renewed(bench, lease),
             Frame::Ack { up_to } => self.acknowledged(bench, up_to),
@@ -326,14 +335,14 @@ impl Worker {
     }
 
     fn resumed(&mut self, bench: &mut WorkerEnvironment, session: SessionId, answer: Resume) {
-        // Drop the unacknowledged messages that `on_answer` returns: the inventory covers them, and nodes resend the important ones.
+        // Drop the unacknowledged messages that `on_answer` returns: the inventory covers them, and
+        // nodes resend the important ones.
         if self.session.on_answer(answer).is_err() {
             return self.hang_up(bench);
         }
-        let inventory = self
-            .nodes
-            .iter()
-            .flat_map(|(key, node)| node.machine.inventory().into_iter().map(move |attempt| (*key, attempt)));
+        let inventory = self.nodes.iter().flat_map(|(key, node)| {
+            node.machine.inventory().into_iter().map(move |attempt| (*key, attempt))
+        });
         let capacity = bench.world.scenario.capacity(bench.host.number);
         let hello = Hello {
             name: format!("host-{}", bench.host.number),
@@ -354,10 +363,14 @@ impl Worker {
     fn welcome(&mut self, bench: &mut WorkerEnvironment, session: SessionId, welcome: Welcome) {
         self.welcomed = true;
         self.lease_ms = welcome.lease_ms;
-        // Start the first lease at the time of the `Hello` message, as the leader does. Without this lease, a host that is cut off before
-        // its first ping is answered would run tasks for ever.
+        // Start the first lease at the time of the `Hello` message, as the leader does. Without
+        // this lease, a host that is cut off before its first ping is answered would run tasks for
+        // ever.
         self.lease.asked(self.hello_ms);
-        self.renewed(bench, Lease { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now });
+        self.renewed(
+            bench,
+            Lease { sent_ms: self.hello_ms, lease_ms: welcome.lease_ms, now: welcome.now },
+        );
         let now = self.now(bench);
         let granted: BTreeSet<NodeKey> = welcome.grants.iter().map(|grant| grant.node).collect();
         for grant in welcome.grants {
@@ -379,7 +392,8 @@ impl Worker {
         self.want_file(bench);
     }
 
-    /// Waits for the leader to renew the lease; after half a lease without renewal, closes the session to try another coordinator.
+    /// Waits for the leader to renew the lease; after half a lease without renewal, closes the
+    /// session to try another coordinator.
     fn wait_for_lease(&mut self, bench: &mut WorkerEnvironment, session: SessionId) {
         if self.connection != Some(session) || !self.welcomed {
             return;
@@ -390,12 +404,17 @@ impl Worker {
         }
     }
 
-    fn granted(&mut self, bench: &mut WorkerEnvironment, grant: lote_shared::protocol::host::NodeGrant) {
+    fn granted(
+        &mut self,
+        bench: &mut WorkerEnvironment,
+        grant: lote_shared::protocol::host::NodeGrant,
+    ) {
         let node = grant.node;
         let now = self.now(bench);
         let memory = bench.host.disk.nodes.entry(node);
-        memory.or_insert_with(|| SavedNodeState { grant: grant.clone(), notes: Vec::new() }).grant =
-            grant.clone();
+        memory
+            .or_insert_with(|| SavedNodeState { grant: grant.clone(), notes: Vec::new() })
+            .grant = grant.clone();
         let effects = match self.nodes.get_mut(&node) {
             Some(known) => known.machine.on_grant(now, grant),
             None => {
@@ -442,7 +461,9 @@ impl Worker {
     /// Handles the leader's acknowledgement that all messages up to `up_to` are durable.
     fn acknowledged(&mut self, bench: &mut WorkerEnvironment, up_to: u64) {
         let mut ended: BTreeMap<NodeKey, Vec<AttemptRef>> = BTreeMap::new();
-        for number in self.session.outbox.acknowledged() + 1..=up_to.min(self.session.outbox.pushed()) {
+        for number in
+            self.session.outbox.acknowledged() + 1..=up_to.min(self.session.outbox.pushed())
+        {
             if let Some(Some((node, ends))) = self.session.outbox.get(number) {
                 ended.entry(*node).or_default().extend(ends);
             }
@@ -498,7 +519,11 @@ impl Worker {
             Timer::Refused(attempt) => {
                 let error = SpawnError::Refused;
                 let message = LEASE_OVER.to_owned();
-                self.attempt_input(bench, attempt, Input::Process(ProcessEnd::NotSpawned { error, message }));
+                self.attempt_input(
+                    bench,
+                    attempt,
+                    Input::Process(ProcessEnd::NotSpawned { error, message }),
+                );
             }
             Timer::NodeTime(node) => {
                 if let Some(known) = self.nodes.get_mut(&node) {
@@ -524,7 +549,8 @@ impl Worker {
         }
     }
 
-    /// Runs `act` on the node's state machine, if the node is on this host, and carries out the effects.
+    /// Runs `act` on the node's state machine, if the node is on this host, and carries out the
+    /// effects.
     fn with_node(
         &mut self,
         bench: &mut WorkerEnvironment,
@@ -550,7 +576,9 @@ impl Worker {
                     bench.in_ms(delay_ms, Timer::Wiped(node));
                 }
                 Effect::Start(work) => self.start_attempt(bench, node, work),
-                Effect::Kill { attempt, reason } => self.attempt_input(bench, attempt, Input::Kill(reason)),
+                Effect::Kill { attempt, reason } => {
+                    self.attempt_input(bench, attempt, Input::Kill(reason))
+                }
                 Effect::ConfirmIdle { attempt, question } => {
                     self.look_if_idle(bench, attempt, Some(question))
                 }
@@ -560,7 +588,9 @@ impl Worker {
                 Effect::WallClock { attempt, wall_clock_ms } => {
                     self.attempt_input(bench, attempt, Input::WallClock { wall_clock_ms });
                 }
-                Effect::HostStopping { attempt } => self.attempt_input(bench, attempt, Input::ShutDown),
+                Effect::HostStopping { attempt } => {
+                    self.attempt_input(bench, attempt, Input::ShutDown)
+                }
                 Effect::Tell(message) => self.tell(bench, message),
                 Effect::Remember(notes) => {
                     if let Some(memory) = bench.host.disk.nodes.get_mut(&node) {
@@ -594,7 +624,9 @@ impl Worker {
     fn set_node_timer(&mut self, bench: &mut WorkerEnvironment, node: NodeKey) {
         let now = self.now(bench);
         let Some(known) = self.nodes.get_mut(&node) else { return };
-        let Some(due_ms) = known.machine.next_time_ms(now).map(|due_ms| due_ms.max(now.ms)) else { return };
+        let Some(due_ms) = known.machine.next_time_ms(now).map(|due_ms| due_ms.max(now.ms)) else {
+            return;
+        };
         if known.timer_ms.is_none_or(|set_ms| due_ms < set_ms) {
             known.timer_ms = Some(due_ms);
             bench.at(due_ms, Timer::NodeTime(node));
@@ -612,7 +644,8 @@ impl Worker {
 
     fn attempt_input(&mut self, bench: &mut WorkerEnvironment, attempt: AttemptRef, input: Input) {
         let clock_ms = bench.clock_ms();
-        let effects = self.attempts.get_mut(&attempt).map(|running| running.machine.on(clock_ms, input));
+        let effects =
+            self.attempts.get_mut(&attempt).map(|running| running.machine.on(clock_ms, input));
         self.attempt_effects(bench, attempt, effects.unwrap_or_default());
     }
 
@@ -653,18 +686,25 @@ impl Worker {
                 // Simulated tasks have no output files and receive no signals.
                 machine::Effect::Upload(_) | machine::Effect::Warn => {}
                 machine::Effect::Coordinated => {
-                    let Some(node) = self.attempts.get(&attempt).map(|running| running.context.node) else {
+                    let Some(node) =
+                        self.attempts.get(&attempt).map(|running| running.context.node)
+                    else {
                         continue;
                     };
-                    self.with_node(bench, node, |machine, now| machine.on_coordinated(now, attempt));
+                    self.with_node(bench, node, |machine, now| {
+                        machine.on_coordinated(now, attempt)
+                    });
                 }
             }
         }
     }
 
-    /// Sets a timer for the return of the attempt's coordination command; it fires at once if the command has already returned.
+    /// Sets a timer for the return of the attempt's coordination command; it fires at once if the
+    /// command has already returned.
     fn wait_for_coordination(&mut self, bench: &mut WorkerEnvironment, attempt: AttemptRef) {
-        let Some(Running { context, .. }) = self.attempts.get(&attempt).map(Box::as_ref) else { return };
+        let Some(Running { context, .. }) = self.attempts.get(&attempt).map(Box::as_ref) else {
+            return;
+        };
         if !matches!(context.work.launch.part, Part::Coordination { .. }) {
             return;
         }
@@ -677,7 +717,8 @@ impl Worker {
 
     fn exited(&mut self, bench: &mut WorkerEnvironment, exit: Exit) {
         let Exit { attempt, exit_code, cause } = exit;
-        let is_shutting_down = bench.host.keeper.as_ref().is_some_and(|keeper| keeper.is_shutting_down);
+        let is_shutting_down =
+            bench.host.keeper.as_ref().is_some_and(|keeper| keeper.is_shutting_down);
         let end = ProcessEnd::of_exit(exit_code, cause, 0, is_shutting_down);
         self.attempt_input(bench, attempt, Input::Process(end));
     }

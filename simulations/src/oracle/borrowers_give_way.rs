@@ -1,7 +1,8 @@
-//! Checks that no task beyond its owner's limit keeps another person's ordinary job waiting for longer than its protection and grace time.
+//! Checks that no task beyond its owner's limit keeps another person's ordinary job waiting for
+//! longer than its protection and grace time.
 //!
-//! A job is kept waiting if it would fit on a machine without these tasks, and the machine is not reserved for another job. The time starts
-//! again when a host is away or reconnects.
+//! A job is kept waiting if it would fit on a machine without these tasks, and the machine is not
+//! reserved for another job. The time starts again when a host is away or reconnects.
 
 use lote_coordinator::scheduling::Forecast;
 use lote_coordinator::state::planning::{PlannedNode, WaitingTask};
@@ -47,17 +48,23 @@ impl Borrowers {
         for task in waiting.filter(|task| !task.is_preemptible && task.machines == 1) {
             let job = task.record.job;
             let is_open = |node: &PlannedNode| {
-                let mut others = forecast.reservations().iter().filter(|reservation| reservation.job != job);
+                let mut others =
+                    forecast.reservations().iter().filter(|reservation| reservation.job != job);
                 view.allows_task(&task, node.record.key, &view.held(task.owner))
                     && !others.any(|reservation| reservation.hosts.contains(&node.record.host))
             };
 
-            for borrower in
-                view.planned_nodes().filter(is_open).flat_map(|node| in_the_way(cluster, &task, &node))
+            for borrower in view
+                .planned_nodes()
+                .filter(is_open)
+                .flat_map(|node| in_the_way(cluster, &task, &node))
             {
-                let since = before.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
+                let since =
+                    before.get(&(job, borrower)).map_or(now, |since| reconnected.max(*since));
                 if now.since_ms(since) > PREEMPTED_AFTER_MS + SLACK_MS {
-                    return Err(format!("job {job} has waited since {since} for the borrower {borrower}"));
+                    return Err(format!(
+                        "job {job} has waited since {since} for the borrower {borrower}"
+                    ));
                 }
                 self.0.insert((job, borrower), since);
             }

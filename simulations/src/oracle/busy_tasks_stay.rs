@@ -1,6 +1,8 @@
-//! Checks that a task is ended as idle only while all of its processes have really been idle for the pool's time.
+//! Checks that a task is ended as idle only while all of its processes have really been idle for
+//! the pool's time.
 //!
-//! Not a violation: a process that becomes busy in the seconds between its worker's last look and the end.
+//! Not a violation: a process that becomes busy in the seconds between its worker's last look and
+//! the end.
 
 use lote_coordinator::state::TaskRecord;
 use lote_shared::model::{AttemptRef, FailureInfo, Timestamp};

@@ -1,7 +1,7 @@
 //! Checks that no task's process starts before all of the task's dependencies have ended.
 //!
-//! The state's invariant of the same name trusts the recorded dependencies. This check uses the client's requests and
-//! the processes that really ran.
+//! The state's invariant of the same name trusts the recorded dependencies. This check uses the
+//! client's requests and the processes that really ran.
 
 use lote_coordinator::state::TaskRecord;
 use lote_shared::model::{DependsOn, TaskKey};

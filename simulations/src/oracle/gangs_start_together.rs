@@ -1,6 +1,6 @@
-//! Checks that a multi-node task's main command starts only after the coordination command has returned on every node,
-//! and that processes of two attempts never run at the same time (`task-execution.md` §13). The parts of a divided task must
-//! add up to its cores.
+//! Checks that a multi-node task's main command starts only after the coordination command has
+//! returned on every node, and that processes of two attempts never run at the same time
+//! (`task-execution.md` §13). The parts of a divided task must add up to its cores.
 
 use lote_shared::model::{AttemptRef, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,8 @@ impl Gangs {
     fn check_parts(&self, whole: AttemptRef) -> Result<(), String> {
         let Some(needed) = self.needed_cores.get(&whole) else { return Ok(()) };
         let parts = self.returned.get(&whole).into_iter().flatten();
-        let cores: u32 = parts.filter_map(|&task| self.cores.get(&AttemptRef { task, ..whole })).sum();
+        let cores: u32 =
+            parts.filter_map(|&task| self.cores.get(&AttemptRef { task, ..whole })).sum();
         if cores != *needed {
             return Err(format!("{whole} started with {cores} of {needed} cores"));
         }
@@ -56,7 +57,11 @@ impl Gangs {
     }
 
     /// Checks the start of a process. `runs` tells whether another attempt's process is running.
-    pub fn born(&self, attempt: AttemptRef, runs: impl Fn(AttemptRef) -> bool) -> Result<(), String> {
+    pub fn born(
+        &self,
+        attempt: AttemptRef,
+        runs: impl Fn(AttemptRef) -> bool,
+    ) -> Result<(), String> {
         let whole = match (self.parts.get(&attempt), self.needed.get(&attempt)) {
             (Some(whole), _) => *whole,
             (None, Some(needed)) => {
@@ -73,7 +78,8 @@ impl Gangs {
                 attempt
             }
         };
-        let is_earlier = |other: &AttemptRef| other.task == whole.task && other.attempt < whole.attempt;
+        let is_earlier =
+            |other: &AttemptRef| other.task == whole.task && other.attempt < whole.attempt;
         match self.parts.iter().find(|(part, of)| is_earlier(of) && runs(**part)) {
             Some((part, _)) => {
                 Err(format!("{attempt} started while {part} runs, which is of an earlier attempt"))

@@ -1,6 +1,8 @@
-//! Checks that a multi-node task succeeds only if its subtasks on the other nodes outlived its command.
+//! Checks that a multi-node task succeeds only if its subtasks on the other nodes outlived its
+//! command.
 //!
-//! Not a violation: a multi-instance task of Azure's interface, whose primary node alone decides the result.
+//! Not a violation: a multi-instance task of Azure's interface, whose primary node alone decides
+//! the result.
 
 use lote_coordinator::state::{TaskPlace, TaskRecord};
 use lote_shared::model::{AttemptRef, TaskResult};

@@ -1,5 +1,5 @@
-//! Checks that acknowledged writes persist: a task acknowledged to a client exists, and an attempt whose end was
-//! acknowledged to a host is not live in the state.
+//! Checks that acknowledged writes persist: a task acknowledged to a client exists, and an attempt
+//! whose end was acknowledged to a host is not live in the state.
 
 use lote_coordinator::state::{Cluster, TaskPlace};
 use lote_shared::model::{AttemptRef, TaskId};
@@ -20,7 +20,8 @@ impl Acknowledged {
         self.tasks.push(task);
     }
 
-    /// Checks that attempts with an acknowledged end are not live. Pass the newest state, which includes all acknowledged writes.
+    /// Checks that attempts with an acknowledged end are not live. Pass the newest state, which
+    /// includes all acknowledged writes.
     pub fn check_ends(&mut self, cluster: &Cluster) -> Result<(), String> {
         for attempt in std::mem::take(&mut self.ends) {
             let task = cluster.task(attempt.task).filter(|task| task.attempt == attempt.attempt);
@@ -34,7 +35,9 @@ impl Acknowledged {
                 )
             };
             if task.is_some_and(|task| open(task.place) && !cluster.is_exit_unconfirmed(task.key)) {
-                return Err(format!("the end of {attempt} was acknowledged and the state does not have it"));
+                return Err(format!(
+                    "the end of {attempt} was acknowledged and the state does not have it"
+                ));
             }
         }
         Ok(())

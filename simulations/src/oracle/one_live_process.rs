@@ -1,7 +1,9 @@
-//! Checks that two processes of one task never run at the same time, and that no host uses more slots than it has.
+//! Checks that two processes of one task never run at the same time, and that no host uses more
+//! slots than it has.
 //!
-//! A process on a frozen machine does not count until the machine resumes. By then the keeper has killed the process if
-//! the lease has expired. Tasks that outlive the lease have their own rule, `restarts_are_allowed`.
+//! A process on a frozen machine does not count until the machine resumes. By then the keeper has
+//! killed the process if the lease has expired. Tasks that outlive the lease have their own rule,
+//! `restarts_are_allowed`.
 
 use crate::numbered::of_number;
 use lote_shared::model::{Attempt, AttemptRef, TaskKey};
@@ -39,20 +41,24 @@ impl LiveProcesses {
         if self.find(attempt).is_some() {
             return Err(format!("{attempt} was started again on host {host} while it runs"));
         }
-        let process = Process { attempt: attempt.attempt, host, slots, still: false, outlives_lease };
+        let process =
+            Process { attempt: attempt.attempt, host, slots, still: false, outlives_lease };
         of_number(&mut self.of_task, attempt.task.0 as usize).push(process);
         self.count += 1;
         let used = of_number(&mut self.slots_used, host as usize);
         *used += u32::from(slots);
         if *used > host_slots {
-            return Err(format!("host {host} runs {used} slots' worth of tasks and has {host_slots}"));
+            return Err(format!(
+                "host {host} runs {used} slots' worth of tasks and has {host_slots}"
+            ));
         }
         Ok(())
     }
 
     pub fn died(&mut self, attempt: AttemptRef) {
         let Some(processes) = self.of_task.get_mut(attempt.task.0 as usize) else { return };
-        let Some(at) = processes.iter().position(|process| process.attempt == attempt.attempt) else {
+        let Some(at) = processes.iter().position(|process| process.attempt == attempt.attempt)
+        else {
             return;
         };
         let process = processes.remove(at);
@@ -103,9 +109,9 @@ impl LiveProcesses {
         let is_other = |other: &&Process| other.attempt != attempt.attempt && !other.still;
         match self.of(attempt.task).iter().find(is_other) {
             None => Ok(()),
-            Some(Process { attempt: other, host: there, .. }) => {
-                Err(format!("{attempt} runs on host {host} while attempt {other} runs on host {there}"))
-            }
+            Some(Process { attempt: other, host: there, .. }) => Err(format!(
+                "{attempt} runs on host {host} while attempt {other} runs on host {there}"
+            )),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Checks the scheduler's guarantee: once a job is the oldest overdue job, it starts by the latest time limit of the tasks running then,
-//! plus the grace time and a minute. This applies only if all of those tasks have time limits. Also checks that claims never exceed a
-//! machine's resources.
+//! Checks the scheduler's guarantee: once a job is the oldest overdue job, it starts by the latest
+//! time limit of the tasks running then, plus the grace time and a minute. This applies only if all
+//! of those tasks have time limits. Also checks that claims never exceed a machine's resources.
 //!
-//! The deadline is reset when a job of higher priority waits, or a host is away or reconnects (all hosts do after a change of leader).
+//! The deadline is reset when a job of higher priority waits, or a host is away or reconnects (all
+//! hosts do after a change of leader).
 
 use lote_coordinator::state::{Cluster, HostState, JobRecord};
 use lote_shared::model::{JobKey, Resources, Timestamp};
@@ -24,8 +25,9 @@ fn oldest_overdue(cluster: &Cluster) -> Option<&JobRecord> {
     let people = cluster
         .planned_pools()
         .flat_map(|view| view.people().map(move |(person, _)| (view.pool.account, person)));
-    let (_, job) =
-        people.filter_map(|(account, person)| cluster.overdue_job(account, person, cluster.clock())).min()?;
+    let (_, job) = people
+        .filter_map(|(account, person)| cluster.overdue_job(account, person, cluster.clock()))
+        .min()?;
     let job = cluster.job(job)?;
     let mut firsts = cluster.planned_pools().filter_map(|view| view.jobs_by_age().next());
     firsts.all(|first| first.priority <= job.spec.priority).then_some(job)
@@ -49,9 +51,11 @@ impl Promise {
                 && cluster.all_nodes().all(|node| cluster.node_accepts(node.key))
         };
         let Some(job) = oldest_overdue(cluster).filter(|_| is_whole()) else { return Ok(()) };
-        let holds =
-            |given: &Given| given.job == job.key && cluster.hosts().all(|host| host.changed <= given.at);
-        let give = || Some(Given { job: job.key, at: now, until: last_limit(cluster)?.plus_ms(SLACK_MS) });
+        let holds = |given: &Given| {
+            given.job == job.key && cluster.hosts().all(|host| host.changed <= given.at)
+        };
+        let give =
+            || Some(Given { job: job.key, at: now, until: last_limit(cluster)?.plus_ms(SLACK_MS) });
         self.0 = given.filter(holds).or_else(give);
         match self.0 {
             Some(Given { at, until, .. }) if now > until => Err(format!(
@@ -72,13 +76,17 @@ fn sum_of_largest<T: Ord + std::iter::Sum>(count: usize, values: impl Iterator<I
 pub fn check_claims(cluster: &Cluster) -> Result<(), String> {
     for host in cluster.hosts() {
         let Some((has, _)) = cluster.machine_of(host.key) else { continue };
-        let (nodes, claims): (Vec<_>, Vec<_>) =
-            cluster.claims_on_machine(host.key).map(|(task, claim)| (task.held_by(), claim)).unzip();
+        let (nodes, claims): (Vec<_>, Vec<_>) = cluster
+            .claims_on_machine(host.key)
+            .map(|(task, claim)| (task.held_by(), claim))
+            .unzip();
 
-        // A node runs at most one task in each slot, and its further tasks are prefetched. Any of them may run together.
+        // A node runs at most one task in each slot, and its further tasks are prefetched. Any of
+        // them may run together.
         let only_node = nodes.first().filter(|first| nodes.iter().all(|node| node == *first));
-        let running =
-            only_node.and_then(|node| cluster.node((*node)?)).map_or(claims.len(), |node| node.slots.into());
+        let running = only_node
+            .and_then(|node| cluster.node((*node)?))
+            .map_or(claims.len(), |node| node.slots.into());
         let claimed = Resources {
             cores: sum_of_largest(running, claims.iter().map(|claim| claim.cores)),
             memory_mib: sum_of_largest(running, claims.iter().map(|claim| claim.memory_mib)),

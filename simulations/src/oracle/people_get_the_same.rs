@@ -1,4 +1,5 @@
-//! Checks fair share: users with equal demand get equal shares, and no slot stays empty while a waiting task could use it.
+//! Checks fair share: users with equal demand get equal shares, and no slot stays empty while a
+//! waiting task could use it.
 
 use lote_coordinator::state::Cluster;
 use std::collections::BTreeMap;

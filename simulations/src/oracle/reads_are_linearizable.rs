@@ -1,5 +1,6 @@
-//! Checks that a read reflects every answer that any client received before the read began. Tasks are only added and
-//! completed, so a read must never return lower counts than were known at its start.
+//! Checks that a read reflects every answer that any client received before the read began. Tasks
+//! are only added and completed, so a read must never return lower counts than were known at its
+//! start.
 
 /// The numbers of added and completed tasks at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,5 +1,6 @@
-//! Checks that an entry gives the same replies and rows on every coordinator, and again when replayed after a crash. At
-//! the end, all coordinators must hold the same state, including the in-memory indexes.
+//! Checks that an entry gives the same replies and rows on every coordinator, and again when
+//! replayed after a crash. At the end, all coordinators must hold the same state, including the
+//! in-memory indexes.
 //!
 //! A lagging replica is not a violation: only applied entries are compared.
 
@@ -17,7 +18,8 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Compares an entry's result with its earlier result. Returns true if the entry was applied for the first time.
+    /// Compares an entry's result with its earlier result. Returns true if the entry was applied
+    /// for the first time.
     pub fn applied(&mut self, by: u32, index: u64, written: blake3::Hash) -> Result<bool, String> {
         if index > self.newest {
             self.newest = index;
@@ -28,9 +30,9 @@ impl Replicas {
             return Ok(true);
         }
         match self.entries.get(&index) {
-            Some((first, who)) if *first != written => {
-                Err(format!("entry {index} came to something else on coordinator {by} than on {who}"))
-            }
+            Some((first, who)) if *first != written => Err(format!(
+                "entry {index} came to something else on coordinator {by} than on {who}"
+            )),
             _ => Ok(false),
         }
     }

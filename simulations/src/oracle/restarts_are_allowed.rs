@@ -1,8 +1,8 @@
-//! Checks that a task that must not run twice starts only once, and that a task that outlives the lease never restarts
-//! while its machine responds.
+//! Checks that a task that must not run twice starts only once, and that a task that outlives the
+//! lease never restarts while its machine responds.
 //!
-//! A task that outlives the lease may restart after its process has failed, its machine has lost power, or its machine
-//! has had no lease renewal for about the pool's waiting time.
+//! A task that outlives the lease may restart after its process has failed, its machine has lost
+//! power, or its machine has had no lease renewal for about the pool's waiting time.
 
 use lote_shared::model::{AttemptRef, FaultRules, TaskKey};
 use std::collections::BTreeMap;
@@ -37,7 +37,8 @@ impl Restarts {
         self.latest.get(&task).is_some_and(|latest| latest.outlives_lease)
     }
 
-    /// Records a host's lease renewal. A gap of at least `silence_ms` between renewals allows the host's tasks to restart.
+    /// Records a host's lease renewal. A gap of at least `silence_ms` between renewals allows the
+    /// host's tasks to restart.
     pub fn renewed(&mut self, at_ms: u64, host: u32, silence_ms: u64) {
         let leases = self.hosts.entry(host).or_default();
         if at_ms - leases.renewed_ms >= silence_ms {
@@ -47,7 +48,9 @@ impl Restarts {
     }
 
     pub fn is_over(&mut self, attempt: AttemptRef) {
-        if let Some(latest) = self.latest.get_mut(&attempt.task).filter(|latest| latest.attempt == attempt) {
+        if let Some(latest) =
+            self.latest.get_mut(&attempt.task).filter(|latest| latest.attempt == attempt)
+        {
             latest.is_over = true;
         }
     }
@@ -66,13 +69,19 @@ impl Restarts {
         let latest = Latest { attempt, host, born_ms: at_ms, outlives_lease, is_over: false };
         let Some(before) = self.latest.insert(attempt.task, latest) else { return Ok(()) };
         let leases = self.hosts.get(&before.host).copied().unwrap_or_default();
-        let was_silent = at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > before.born_ms;
+        let was_silent =
+            at_ms - leases.renewed_ms >= silence_ms || leases.returned_ms > before.born_ms;
         match (runs_once, before.is_over || was_silent) {
-            (true, _) => Err(("runs_once", format!("{attempt} starts after {} has run", before.attempt))),
+            (true, _) => {
+                Err(("runs_once", format!("{attempt} starts after {} has run", before.attempt)))
+            }
             (false, true) => Ok(()),
             (false, false) => Err((
                 "outlives_lease",
-                format!("{attempt} starts although host {} of {} answers", before.host, before.attempt),
+                format!(
+                    "{attempt} starts although host {} of {} answers",
+                    before.host, before.attempt
+                ),
             )),
         }
     }

@@ -1,5 +1,5 @@
-//! Bugs planted on purpose, to show that the checks find such bugs. They are injected in the simulation's wrappers
-//! around the production code, where they have the same effect as a real bug.
+//! Bugs planted on purpose, to show that the checks find such bugs. They are injected in the
+//! simulation's wrappers around the production code, where they have the same effect as a real bug.
 
 use super::runtime::{Runtime, TypeConfig};
 use super::world::World;
@@ -105,7 +105,8 @@ impl File for HastyFile {
     }
 }
 
-/// The log storage for openraft, with an optional planted bug. Reports every vote to the simulation.
+/// The log storage for openraft, with an optional planted bug. Reports every vote to the
+/// simulation.
 #[derive(Clone)]
 pub struct Adapter {
     pub store: LogStore,
@@ -140,7 +141,8 @@ impl RaftLogStorage<TypeConfig> for Adapter {
     async fn save_vote(&mut self, vote: &Vote<MemberId>) -> Result<()> {
         let mut store = self.store.clone();
         let given = *vote;
-        let saving = async move { RaftLogStorage::<TypeConfig>::save_vote(&mut store, &given).await };
+        let saving =
+            async move { RaftLogStorage::<TypeConfig>::save_vote(&mut store, &given).await };
         if self.bug == Some(Bug::VoteBeforeSync) {
             drop(Runtime::spawn(saving));
         } else {

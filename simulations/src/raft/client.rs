@@ -1,8 +1,10 @@
 //! Clients that write and read, follow the retry rules of the SDKs, and check the values they read.
 //!
-//! A **writer** owns a job and increments its priority, each time on condition that the job is unchanged since the writer last saw it. So a
-//! write that is lost, or applied twice, makes the next write fail unexpectedly. A **reader** reads the jobs of all writers from any
-//! member: it must find at least the value that was acknowledged, or that any client had read, before it asked ([`AllowedReadRange`]).
+//! A **writer** owns a job and increments its priority, each time on condition that the job is
+//! unchanged since the writer last saw it. So a write that is lost, or applied twice, makes the
+//! next write fail unexpectedly. A **reader** reads the jobs of all writers from any member: it
+//! must find at least the value that was acknowledged, or that any client had read, before it asked
+//! ([`AllowedReadRange`]).
 
 use super::member::{Running, Site};
 use crate::world::{Source, Stream};
@@ -60,7 +62,8 @@ impl Clients {
 
     async fn somebody(&self, chance: &mut Stream) -> (MemberId, Running) {
         loop {
-            let open: Vec<_> = self.open.lock().iter().map(|(id, running)| (*id, running.clone())).collect();
+            let open: Vec<_> =
+                self.open.lock().iter().map(|(id, running)| (*id, running.clone())).collect();
             if !open.is_empty() {
                 return open[chance.below(open.len() as u64) as usize].clone();
             }
@@ -69,10 +72,16 @@ impl Clients {
     }
 
     /// Sends one request to a random member; `None` if the outcome is unknown.
-    async fn request(&self, chance: &mut Stream, account: AccountId, action: Action) -> Option<Reply> {
+    async fn request(
+        &self,
+        chance: &mut Stream,
+        account: AccountId,
+        action: Action,
+    ) -> Option<Reply> {
         let key = (u128::from(chance.number()) << 64) | u128::from(chance.number());
         let (member, running) = self.somebody(chance).await;
-        let asked = running.engine.propose_command(Command { account, key: IdempotencyKey(key), action });
+        let asked =
+            running.engine.propose_command(Command { account, key: IdempotencyKey(key), action });
         match tokio::time::timeout(TIMEOUT, asked).await {
             Ok(Ok(reply)) => Some(reply),
             Ok(Err(unavailable)) => {
@@ -104,7 +113,8 @@ impl Clients {
         }
     }
 
-    /// Creates the account and the pool that writers and readers need, and raises the cluster version.
+    /// Creates the account and the pool that writers and readers need, and raises the cluster
+    /// version.
     pub async fn set_up(&self) {
         let mut chance = self.stream("setup", 0);
         let account = Action::AccountAdd { name: "simulated".to_owned(), keys: vec![vec![7; 32]] };
@@ -117,7 +127,8 @@ impl Clients {
     pub async fn write(&self, writer: u64) {
         let world = &self.site.world;
         let mut chance = self.stream("writer", writer);
-        self.insist(&mut chance, ACCOUNT, Action::JobAdd { spec: Box::new(job_spec(writer)) }).await;
+        self.insist(&mut chance, ACCOUNT, Action::JobAdd { spec: Box::new(job_spec(writer)) })
+            .await;
         let mut etag = loop {
             match self.read(&mut chance, writer).await {
                 Some((_, etag)) => break etag,
@@ -132,7 +143,8 @@ impl Clients {
             self.registers.lock().entry(writer).or_default().most = value;
             let mut is_first = true;
             loop {
-                let condition = Condition { if_match: Some(vec![etag.clone()]), ..Condition::default() };
+                let condition =
+                    Condition { if_match: Some(vec![etag.clone()]), ..Condition::default() };
                 let patch = Box::new(JobPatch { priority: Some(value), ..JobPatch::default() });
                 let action = Action::JobPatch { job: job(writer), condition, patch };
                 match self.request(&mut chance, ACCOUNT, action).await {
@@ -141,7 +153,9 @@ impl Clients {
                         break;
                     }
                     // A retry was refused because an earlier try of this write was applied.
-                    Some(Err(refusal)) if refusal.code == RefusalCode::ConditionNotMet && !is_first => {
+                    Some(Err(refusal))
+                        if refusal.code == RefusalCode::ConditionNotMet && !is_first =>
+                    {
                         let Some((found, found_etag)) = self.read(&mut chance, writer).await else {
                             continue;
                         };
@@ -156,8 +170,10 @@ impl Clients {
                         break;
                     }
                     Some(reply) => {
-                        let what =
-                            format!("writer {writer} wrote {value} for the first time and is told {reply:?}");
+                        let what = format!(
+                            "writer {writer} wrote {value} for the first time and is told \
+                             {reply:?}"
+                        );
                         return world.violated("applied_once", what);
                     }
                     None => {
@@ -190,7 +206,9 @@ impl Clients {
             return None;
         }
         let found = running.engine.read(|cluster| {
-            cluster.job_by_id(ACCOUNT, &job(writer)).map(|job| (job.spec.priority, job.version.etag_text()))
+            cluster
+                .job_by_id(ACCOUNT, &job(writer))
+                .map(|job| (job.spec.priority, job.version.etag_text()))
         });
         let value = found.as_ref().map_or(0, |(value, _)| *value);
         let most = self.registers.lock().get(&writer).copied().unwrap_or_default().most;
@@ -199,8 +217,9 @@ impl Clients {
             format!("{value} of writer {writer} from member {member}")
         });
         if value < least || value > most {
-            let what =
-                format!("member {member} reads {value} of writer {writer}, which was {least} to {most}");
+            let what = format!(
+                "member {member} reads {value} of writer {writer}, which was {least} to {most}"
+            );
             world.violated("reads_are_linearizable", what);
         }
         self.found(writer, value);
@@ -217,14 +236,16 @@ impl Clients {
         }
     }
 
-    /// Checks a member's final state: each writer's job must hold the last acknowledged value, or a later value that was sent.
+    /// Checks a member's final state: each writer's job must hold the last acknowledged value, or a
+    /// later value that was sent.
     pub fn check_end(&self, member: MemberId, running: &Running) {
         for (writer, register) in &*self.registers.lock() {
-            let found = running
-                .engine
-                .read(|cluster| cluster.job_by_id(ACCOUNT, &job(*writer)).map_or(0, |job| job.spec.priority));
+            let found = running.engine.read(|cluster| {
+                cluster.job_by_id(ACCOUNT, &job(*writer)).map_or(0, |job| job.spec.priority)
+            });
             if found < register.least || found > register.most {
-                let what = format!("member {member} ends with {found} of writer {writer}: {register:?}");
+                let what =
+                    format!("member {member} ends with {found} of writer {writer}: {register:?}");
                 self.site.world.violated("no_acknowledged_write_lost", what);
             }
         }

@@ -42,7 +42,8 @@ enum Fault {
     FullDisk,
     WrongClock,
     Replace,
-    /// A former leader reconnects to a member that has just voted for another candidate and then lost power.
+    /// A former leader reconnects to a member that has just voted for another candidate and then
+    /// lost power.
     OldReign,
 }
 
@@ -127,7 +128,9 @@ impl Cluster {
         });
         let world = self.site.world.clone();
         world.count(|counts| counts.faults += 1);
-        world.note(Source::World, "fault", &[fault as u8], || format!("{fault:?} of {victim} for {lasts:?}"));
+        world.note(Source::World, "fault", &[fault as u8], || {
+            format!("{fault:?} of {victim} for {lasts:?}")
+        });
         match fault {
             Fault::LosePower | Fault::KillProcess => {
                 self.crash(victim, fault == Fault::LosePower);
@@ -193,19 +196,24 @@ impl Cluster {
         }
     }
 
-    /// Isolates the leader so that the others hold an election. Right after a member has voted, that member loses power, the candidate is
-    /// isolated, and the old leader returns, unaware of the election. A member that forgot its vote would follow the old leader, and the
-    /// entries that the two commit would be lost when the new leader returns.
+    /// Isolates the leader so that the others hold an election. Right after a member has voted,
+    /// that member loses power, the candidate is isolated, and the old leader returns, unaware of
+    /// the election. A member that forgot its vote would follow the old leader, and the entries
+    /// that the two commit would be lost when the new leader returns.
     async fn restore_old_reign(&mut self, chance: &mut Stream) {
-        let Some(old) = self.hosts.keys().copied().find(|number| self.leads(*number)) else { return };
+        let Some(old) = self.hosts.keys().copied().find(|number| self.leads(*number)) else {
+            return;
+        };
         let slow_ms = chance.below(200);
         self.hosts.values().for_each(|host| host.hardware.lock().slow_ms = slow_ms);
         let mut votes = self.site.world.votes();
         votes.mark_unchanged();
         self.isolate(old);
+        let voted = votes.wait_for(|voted| {
+            voted.is_some_and(|voted| voted.member != old && voted.candidate != old)
+        });
         let voted =
-            votes.wait_for(|voted| voted.is_some_and(|voted| voted.member != old && voted.candidate != old));
-        let voted = tokio::time::timeout(ELECTED_WITHIN, voted).await.ok().and_then(|voted| *voted.ok()?);
+            tokio::time::timeout(ELECTED_WITHIN, voted).await.ok().and_then(|voted| *voted.ok()?);
         if let Some(Voted { member, candidate }) = voted {
             // Give the vote time to arrive.
             tokio::time::sleep(Duration::from_millis(chance.between(2, 6))).await;
@@ -232,7 +240,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a new member to replace `old`, and stops `old` once the leader has removed it from the membership.
+    /// Adds a new member to replace `old`, and stops `old` once the leader has removed it from the
+    /// membership.
     async fn replace(&mut self, old: MemberId) {
         self.add();
         self.site.roster.lock().remove(&old);
@@ -243,7 +252,12 @@ impl Cluster {
                 let members = running.replica.borrow().as_ref()?.members();
                 Some(self.leads(*number) && !members.contains_key(&old))
             };
-            if self.hosts.keys().filter(|number| **number != old).any(|number| is_out(number) == Some(true)) {
+            if self
+                .hosts
+                .keys()
+                .filter(|number| **number != old)
+                .any(|number| is_out(number) == Some(true))
+            {
                 self.crash(old, false);
                 self.hosts.remove(&old);
                 self.site.world.count(|counts| counts.replaced += 1);
@@ -256,9 +270,9 @@ impl Cluster {
     /// Whether every member has applied the newest entry that any member has applied.
     pub fn is_even(&self) -> bool {
         let last = self.site.world.last_applied();
-        self.hosts
-            .keys()
-            .all(|number| self.status(*number).is_some_and(|status| status.applied.unwrap_or(0) >= last))
+        self.hosts.keys().all(|number| {
+            self.status(*number).is_some_and(|status| status.applied.unwrap_or(0) >= last)
+        })
     }
 
     /// Describes the Raft status of every member.

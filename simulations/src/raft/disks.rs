@@ -1,8 +1,8 @@
-//! A member's simulated storage: a slow log disk that can lose power in the middle of a write, stores that flush late
-//! as sled does, and a count of free bytes.
+//! A member's simulated storage: a slow log disk that can lose power in the middle of a write,
+//! stores that flush late as sled does, and a count of free bytes.
 //!
-//! A member's other files (its number, snapshots, the name of the current state) are real. They are replaced
-//! atomically, so the simulation does not test them.
+//! A member's other files (its number, snapshots, the name of the current state) are real. They are
+//! replaced atomically, so the simulation does not test them.
 
 use super::bug::{self, Bug};
 use super::runtime::Process;
@@ -82,7 +82,8 @@ impl fmt::Debug for Mounted {
 
 impl Disks for Mounted {
     fn open_log(&self, folder: &Folder, options: &log::Options) -> Result<Log, Error> {
-        // Call this only to create the folder, which other files need. The log itself uses the simulated disk.
+        // Call this only to create the folder, which other files need. The log itself uses the
+        // simulated disk.
         folder.log_disk()?;
         let disk = bug::disk(self.bug, self.hardware.lock().log.clone());
         let (log, hand) = Log::open_by_hand(disk, options)?;
@@ -96,7 +97,8 @@ impl Disks for Mounted {
                     hand.wanted().await;
                 }
                 // Make 1% of the syncs slow.
-                let sync_ms = if chance.chance(10_000) { chance.below(400) } else { chance.below(5) };
+                let sync_ms =
+                    if chance.chance(10_000) { chance.below(400) } else { chance.below(5) };
                 let slow_ms = hardware.lock().slow_ms;
                 tokio::time::sleep(Duration::from_millis(sync_ms + slow_ms)).await;
                 hand.write();
@@ -106,7 +108,8 @@ impl Disks for Mounted {
     }
 
     fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error> {
-        // A real folder marks that the simulated store exists. If the folder was removed or renamed, the store starts empty.
+        // A real folder marks that the simulated store exists. If the folder was removed or
+        // renamed, the store starts empty.
         let is_new = !path.is_dir();
         std::fs::create_dir_all(path).map_err(|error| store::Error::Io(error.to_string()))?;
         let stores = &mut self.hardware.lock().stores;

@@ -1,5 +1,5 @@
-//! One simulated coordinator: a machine, and the process that currently runs on it. The process runs [`life::live`]
-//! like production's `lote-raft` thread, but without a thread of its own.
+//! One simulated coordinator: a machine, and the process that currently runs on it. The process
+//! runs [`life::live`] like production's `lote-raft` thread, but without a thread of its own.
 
 use super::bug::{self, Adapter, Bug};
 use super::disks::{Hardware, Mounted};
@@ -11,10 +11,12 @@ use crate::world::{Source, Stream, peer};
 use lote_coordinator::engine::{Engine, Unavailable};
 use lote_coordinator::replication::life::{self, Life, Parts};
 use lote_coordinator::replication::{
-    self, Applied, Config, EngineMachine, LogStore, Machine, Member, MemberId, Reading, Replica, Start,
-    StateMachine, Time, opening,
+    self, Applied, Config, EngineMachine, LogStore, Machine, Member, MemberId, Reading, Replica,
+    Start, StateMachine, Time, opening,
 };
-use lote_coordinator::state::{Action, Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp};
+use lote_coordinator::state::{
+    Action, Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp,
+};
 use lote_coordinator::store::{self, MemoryStore, Store, SwitchStore, Write};
 use lote_shared::model::Timestamp;
 use lote_shared::network::Role;
@@ -101,7 +103,12 @@ impl Host {
     }
 
     fn note(&self, kind: &'static str) {
-        self.site.world.note(Source::Member(self.number), kind, &self.lives.to_le_bytes(), String::new);
+        self.site.world.note(
+            Source::Member(self.number),
+            kind,
+            &self.lives.to_le_bytes(),
+            String::new,
+        );
     }
 
     /// Starts a process, unless one runs.
@@ -137,10 +144,12 @@ impl Host {
             1 => Start::Found { me: identity(1) },
             member => Start::Join { member },
         };
-        let life = Life { config, start, network: Some(network), queue, time: self.clock.clone(), disks };
+        let life =
+            Life { config, start, network: Some(network), queue, time: self.clock.clone(), disks };
         let (tell, replica) = watch::channel(None);
         let (landlord, is_told_to_end) = Default::default();
-        let running = Running { process: process.clone(), engine, replica, landlord, is_told_to_end };
+        let running =
+            Running { process: process.clone(), engine, replica, landlord, is_told_to_end };
         process.spawn(run(site, self.number, running.clone(), life, machine, tell));
         self.running = Some(running);
     }
@@ -207,8 +216,10 @@ async fn run(
         Err(error) => return failed(&error),
     };
     if site.bug == Some(Bug::LoseTail)
-        && let Some(last) =
-            log.state().last.filter(|last| log.state().purged.is_none_or(|purged| purged.index < last.index))
+        && let Some(last) = log
+            .state()
+            .last
+            .filter(|last| log.state().purged.is_none_or(|purged| purged.index < last.index))
     {
         let _ = log.truncate(last.index, Box::new(drop));
     }
@@ -241,7 +252,8 @@ async fn run(
                     if running.is_told_to_end.load(Ordering::Relaxed) {
                         return;
                     }
-                    // Treat a stop without a reason as a panic: openraft reports no reason when it panics.
+                    // Treat a stop without a reason as a panic: openraft reports no reason when it
+                    // panics.
                     replica.status().stopped.unwrap_or_else(|| "its Raft panicked".to_owned())
                 }
                 Ok(Err(error)) => format!("it does not start: {error}"),
@@ -257,8 +269,14 @@ async fn run(
     let _ = end.send(true);
 }
 
-/// Until the member stops, records leadership changes and, while the member leads, adjusts Raft's membership to the roster.
-async fn watch_over(site: &Arc<Site>, number: MemberId, running: &Running, replica: &Replica<TypeConfig>) {
+/// Until the member stops, records leadership changes and, while the member leads, adjusts Raft's
+/// membership to the roster.
+async fn watch_over(
+    site: &Arc<Site>,
+    number: MemberId,
+    running: &Running,
+    replica: &Replica<TypeConfig>,
+) {
     let roster = site.clone();
     replica.keep_membership(move || Some(roster.roster.lock().clone()));
     let mut leadership = replica.leadership();
@@ -299,7 +317,10 @@ impl Machine for Watched {
         let mut apart = Vec::new();
         let mut watch = |batch: &Batch| {
             let mut more = position(batch);
-            applied = more.iter().find(|(key, _)| *key == Applied::key()).and_then(|(_, row)| row.clone());
+            applied = more
+                .iter()
+                .find(|(key, _)| *key == Applied::key())
+                .and_then(|(_, row)| row.clone());
             if self.site.bug == Some(Bug::PositionApart) {
                 apart = std::mem::take(&mut more);
             }
@@ -341,6 +362,10 @@ impl Running {
     pub async fn linearize(&self, bug: Option<Bug>) -> Result<(), Unavailable> {
         let replica = self.replica.borrow().clone();
         let leads = replica.is_some_and(|replica| replica.leadership().borrow().is_ours);
-        if bug == Some(Bug::ReadWithoutQuorum) && leads { Ok(()) } else { self.engine.linearize().await }
+        if bug == Some(Bug::ReadWithoutQuorum) && leads {
+            Ok(())
+        } else {
+            self.engine.linearize().await
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! openraft's runtime for the simulation: tokio with one thread and a paused clock, random numbers from the seed, and
-//! every task part of a *process* that can be frozen and killed.
+//! openraft's runtime for the simulation: tokio with one thread and a paused clock, random numbers
+//! from the seed, and every task part of a *process* that can be frozen and killed.
 
 use crate::world::{Random, Stream};
 use openraft::{AsyncRuntime, OptionalSend, TokioInstant, TokioRuntime};
@@ -42,7 +42,8 @@ struct Inner {
     random: Random,
     chance: Stream,
     is_dead: bool,
-    /// The wakers of the tasks that wait for the process to resume; `None` unless the process is frozen.
+    /// The wakers of the tasks that wait for the process to resume; `None` unless the process is
+    /// frozen.
     frozen: Option<Vec<Waker>>,
     tasks: Vec<AbortHandle>,
     spawned: u64,
@@ -52,7 +53,8 @@ impl Process {
     pub fn new(random: Random, member: u64, life: u64) -> Process {
         let random = Random::new(random.stream("process", &[member, life]).number());
         let chance = random.stream("raft", &[]);
-        let inner = Inner { random, chance, is_dead: false, frozen: None, tasks: Vec::new(), spawned: 0 };
+        let inner =
+            Inner { random, chance, is_dead: false, frozen: None, tasks: Vec::new(), spawned: 0 };
         Process(Arc::new(Mutex::new(inner)))
     }
 
@@ -66,7 +68,8 @@ impl Process {
             inner.spawned += 1;
             inner.random.stream("order", &[inner.spawned])
         };
-        let task = tokio::spawn(Task { process: self.clone(), order, future: Some(Box::pin(future)) });
+        let task =
+            tokio::spawn(Task { process: self.clone(), order, future: Some(Box::pin(future)) });
         self.0.lock().tasks.push(task.abort_handle());
         task
     }
@@ -139,8 +142,11 @@ impl RngCore for Chance {
     }
 
     fn next_u64(&mut self) -> u64 {
-        // A current process is always set here: only openraft's core draws numbers, and it runs as a task of a process.
-        CURRENT.with_borrow(|process| process.as_ref().map_or(0, |process| process.0.lock().chance.number()))
+        // A current process is always set here: only openraft's core draws numbers, and it runs as
+        // a task of a process.
+        CURRENT.with_borrow(|process| {
+            process.as_ref().map_or(0, |process| process.0.lock().chance.number())
+        })
     }
 
     fn fill_bytes(&mut self, out: &mut [u8]) {

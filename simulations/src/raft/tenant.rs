@@ -1,9 +1,10 @@
-//! Checks host leases. A leader grants leases without a log entry, so leases are the first guarantee to break when two
-//! members believe that they lead.
+//! Checks host leases. A leader grants leases without a log entry, so leases are the first
+//! guarantee to break when two members believe that they lead.
 //!
-//! The simulation has one host, with a process that never ends by itself. The host asks the current leader to renew its lease, and the
-//! host's keeper kills the process when the lease expires. Each leader keeps a [`LeaseBook`]. When the book shows the
-//! host as lost, the leader proposes `HostLost`; once that entry is applied, the task may run elsewhere.
+//! The simulation has one host, with a process that never ends by itself. The host asks the current
+//! leader to renew its lease, and the host's keeper kills the process when the lease expires. Each
+//! leader keeps a [`LeaseBook`]. When the book shows the host as lost, the leader proposes
+//! `HostLost`; once that entry is applied, the task may run elsewhere.
 
 use super::bug::Bug;
 use super::client::RunningMembers;
@@ -51,7 +52,8 @@ impl Tenant {
         Tenant { world, bug, inner: Mutex::new(inner) }
     }
 
-    /// Renews the lease with the same leader as long as that works, and otherwise tries random members. Never returns.
+    /// Renews the lease with the same leader as long as that works, and otherwise tries random
+    /// members. Never returns.
     pub async fn live(self: Arc<Self>, open: RunningMembers) {
         let mut chance = self.world.random.stream("tenant", &[]);
         let mut leader: Option<(MemberId, Running)> = None;
@@ -76,7 +78,9 @@ impl Tenant {
             };
             let patience = Duration::from_millis(LEASE_MS / 2);
             let mut pause_ms = 100;
-            if let Ok(Some((member, asked, lease_ms))) = tokio::time::timeout(patience, asking).await {
+            if let Ok(Some((member, asked, lease_ms))) =
+                tokio::time::timeout(patience, asking).await
+            {
                 self.renewed(member, Lease { sent_ms, lease_ms, now: Timestamp::default() });
                 leader = Some((member, asked));
                 pause_ms = LeaseClock::ping_interval_ms(LEASE_MS);
@@ -89,11 +93,13 @@ impl Tenant {
         let now_ms = self.world.now_ms();
         let mut inner = self.inner.lock();
         inner.clock.renewed(&lease);
-        let Some(at_ms) = inner.clock.deadline_ms().filter(|deadline_ms| *deadline_ms > now_ms) else {
+        let Some(at_ms) = inner.clock.deadline_ms().filter(|deadline_ms| *deadline_ms > now_ms)
+        else {
             return;
         };
-        self.world
-            .note(Source::Host(1), "lease", &at_ms.to_le_bytes(), || format!("until {at_ms} by member {by}"));
+        self.world.note(Source::Host(1), "lease", &at_ms.to_le_bytes(), || {
+            format!("until {at_ms} by member {by}")
+        });
         let mut effects = inner.keeper.set_deadline(at_ms);
         if inner.keeper.attempts().next().is_none() {
             inner.attempts += 1;
@@ -122,8 +128,8 @@ impl Tenant {
         }
     }
 
-    /// Called when a member applies the `HostLost` entry at `index`. From the first such call on, the task may run elsewhere, so its
-    /// process must be gone from this host.
+    /// Called when a member applies the `HostLost` entry at `index`. From the first such call on,
+    /// the task may run elsewhere, so its process must be gone from this host.
     pub fn lost(&self, index: u64) {
         let mut inner = self.inner.lock();
         if !inner.losses.insert(index) {
@@ -132,7 +138,9 @@ impl Tenant {
         self.world.count(|counts| counts.hosts_lost += 1);
         if let Some(attempt) = inner.keeper.attempts().next() {
             let until_ms = inner.clock.deadline_ms().unwrap_or(0);
-            let what = format!("the host is lost, and {attempt} runs there with a lease until {until_ms} ms");
+            let what = format!(
+                "the host is lost, and {attempt} runs there with a lease until {until_ms} ms"
+            );
             self.world.violated("one_live_attempt_per_task", what);
         }
     }
@@ -166,7 +174,8 @@ impl LeaseGranter {
         *self.0.lock() = None;
     }
 
-    /// Renews the host's lease and returns its length, counted from before the quorum check; `None` if the renewal is refused.
+    /// Renews the host's lease and returns its length, counted from before the quorum check; `None`
+    /// if the renewal is refused.
     async fn renew(&self, bug: Option<Bug>) -> Option<u64> {
         let (engine, world) =
             self.0.lock().as_ref().map(|reign| (reign.engine.clone(), reign.world.clone()))?;
@@ -178,7 +187,8 @@ impl LeaseGranter {
         reign.as_mut().filter(|reign| !reign.is_losing)?.book.renew(HOST, world.now_ms(), asked_ms)
     }
 
-    /// Proposes `HostLost` whenever the host's lease has expired. Runs as long as the member's process.
+    /// Proposes `HostLost` whenever the host's lease has expired. Runs as long as the member's
+    /// process.
     pub async fn watch(&self, mut chance: Stream) {
         let mut key = IdempotencyKey(0);
         loop {
@@ -195,7 +205,8 @@ impl LeaseGranter {
                 }
                 reign.engine.clone()
             };
-            let command = Command { account: keys::CLUSTER, key, action: Action::HostLost { host: HOST } };
+            let command =
+                Command { account: keys::CLUSTER, key, action: Action::HostLost { host: HOST } };
             // On failure the next tick proposes again, unless this member no longer leads.
             if engine.propose_command(command).await.is_ok()
                 && let Some(reign) = self.0.lock().as_mut()

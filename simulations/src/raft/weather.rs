@@ -67,7 +67,9 @@ impl Weather {
 impl Conditions for Weather {
     fn is_open(&self, from: PeerId, to: PeerId) -> bool {
         let inner = self.0.lock();
-        !inner.cut.contains(&(from, to)) && !inner.frozen.contains(&from) && !inner.frozen.contains(&to)
+        !inner.cut.contains(&(from, to))
+            && !inner.frozen.contains(&from)
+            && !inner.frozen.contains(&to)
     }
 
     fn delay(&self, from: PeerId, to: PeerId) -> Duration {
@@ -78,7 +80,9 @@ impl Conditions for Weather {
         let new = || {
             let mut name = from.to_bytes();
             name.extend(to.to_bytes());
-            let number = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("32 bytes"));
+            let number = u64::from_le_bytes(
+                *blake3::hash(&name).as_bytes().first_chunk().expect("32 bytes"),
+            );
             random.stream("delay", &[number])
         };
         let stream = inner.delays.entry((from, to)).or_insert_with(new);

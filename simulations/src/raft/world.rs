@@ -50,14 +50,25 @@ impl World {
             applied: BTreeMap::new(),
             leaders: BTreeMap::new(),
         };
-        World { random, began: Instant::now(), inner: Mutex::new(inner), votes: watch::Sender::new(None) }
+        World {
+            random,
+            began: Instant::now(),
+            inner: Mutex::new(inner),
+            votes: watch::Sender::new(None),
+        }
     }
 
     pub fn now_ms(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub fn note(&self, source: Source, kind: &'static str, payload: &[u8], detail: impl FnOnce() -> String) {
+    pub fn note(
+        &self,
+        source: Source,
+        kind: &'static str,
+        payload: &[u8],
+        detail: impl FnOnce() -> String,
+    ) {
         self.inner.lock().trace.event(self.now_ms(), source, kind, payload, detail);
     }
 
@@ -75,7 +86,8 @@ impl World {
         self.inner.lock().violations.is_empty()
     }
 
-    /// Checks an applied entry: the state must match that of other members at this index, and time must not go backwards.
+    /// Checks an applied entry: the state must match that of other members at this index, and time
+    /// must not go backwards.
     pub fn applied(&self, member: MemberId, applied: &Applied) {
         let index = applied.index().unwrap_or(0);
         self.note(Source::Member(member), "applied", &applied.hash, || {
@@ -88,8 +100,9 @@ impl World {
             (inner.applied.entry(index).or_insert_with(|| applied.clone()).clone(), before)
         };
         if other != *applied {
-            let what =
-                format!("entry {index} of member {member} is {applied:?}, and was {other:?} elsewhere");
+            let what = format!(
+                "entry {index} of member {member} is {applied:?}, and was {other:?} elsewhere"
+            );
             self.violated("replicas_identical_at_same_index", what);
         }
         if let Some(before) = before.filter(|before| *before > applied.now) {
@@ -100,11 +113,16 @@ impl World {
 
     /// Records that a member announced its leadership of `term`.
     pub fn leads(&self, member: MemberId, term: u64) {
-        self.note(Source::Member(member), "leads", &term.to_le_bytes(), || format!("in term {term}"));
+        self.note(Source::Member(member), "leads", &term.to_le_bytes(), || {
+            format!("in term {term}")
+        });
         self.count(|counts| counts.leaders += 1);
         let other = *self.inner.lock().leaders.entry(term).or_insert(member);
         if other != member {
-            self.violated("one_leader_per_term", format!("members {other} and {member} led in term {term}"));
+            self.violated(
+                "one_leader_per_term",
+                format!("members {other} and {member} led in term {term}"),
+            );
         }
     }
 
@@ -113,7 +131,9 @@ impl World {
         let term = vote.leader_id.term;
         let candidate = vote.leader_id.node_id;
         let payload = [term.to_le_bytes(), candidate.to_le_bytes()].concat();
-        self.note(Source::Member(member), "votes", &payload, || format!("for {candidate} in term {term}"));
+        self.note(Source::Member(member), "votes", &payload, || {
+            format!("for {candidate} in term {term}")
+        });
         if candidate != member && !vote.committed {
             self.votes.send_replace(Some(Voted { member, candidate }));
         }

@@ -1,8 +1,9 @@
 //! The simulated network between machines.
 //!
-//! A session is a connection of a host to a coordinator: what one side sends arrives in order, each message after a
-//! random delay, or not at all once the connection broke. So messages are reordered between machines and never within
-//! a session, and the only loss is that of a suffix, when a session ends.
+//! A session is a connection of a host to a coordinator: what one side sends arrives in order, each
+//! message after a random delay, or not at all once the connection broke. So messages are reordered
+//! between machines and never within a session, and the only loss is that of a suffix, when a
+//! session ends.
 //!
 //! ```text
 //!   close   the other side notices after all earlier messages; with a reset the last messages are lost
@@ -10,11 +11,14 @@
 //!   cut     messages wait; they arrive late if the cut heals in time, else the receiver times out
 //! ```
 //!
-//! A cut blocks one direction of a link. Cuts may overlap; the direction works again when the last cut is healed.
+//! A cut blocks one direction of a link. Cuts may overlap; the direction works again when the last
+//! cut is healed.
 //!
-//! Coordinators exchange datagrams (*letters*). Each datagram may be delayed, duplicated or lost independently.
+//! Coordinators exchange datagrams (*letters*). Each datagram may be delayed, duplicated or lost
+//! independently.
 //!
-//! The network schedules no events itself. Its methods return each [`Arrival`] or [`Notice`] with a time, for the caller to schedule.
+//! The network schedules no events itself. Its methods return each [`Arrival`] or [`Notice`] with a
+//! time, for the caller to schedule.
 
 use super::random::Stream;
 use std::collections::{BTreeMap, VecDeque};
@@ -152,11 +156,18 @@ impl<M> Network<M> {
             && (self.cuts.contains_key(&(one, other)) || self.cuts.contains_key(&(other, one)))
     }
 
-    /// Returns the arrival times of a message between coordinators: no time if it is lost, two times if it is duplicated.
-    pub fn letter(&mut self, now_ms: u64, from: Machine, to: Machine) -> impl Iterator<Item = u64> + use<M> {
+    /// Returns the arrival times of a message between coordinators: no time if it is lost, two
+    /// times if it is duplicated.
+    pub fn letter(
+        &mut self,
+        now_ms: u64,
+        from: Machine,
+        to: Machine,
+    ) -> impl Iterator<Item = u64> + use<M> {
         let first = now_ms + self.delay();
         let second = now_ms + self.delay();
-        // A cut in either direction loses the message, because real connections need both directions.
+        // A cut in either direction loses the message, because real connections need both
+        // directions.
         let arrives = !self.is_cut(from, to) && !self.stream.chance(self.settings.letters_lost);
         let again = arrives && self.stream.chance(self.settings.letters_doubled);
         arrives.then_some(first).into_iter().chain(again.then_some(second))
@@ -178,17 +189,26 @@ impl<M> Network<M> {
         Some(SessionId(self.sessions.len() as u64 - 1))
     }
 
-    /// Sends a message and returns its arrival event; `None` if this side's end is closed and nothing was sent.
-    pub fn send(&mut self, now_ms: u64, id: SessionId, from: Side, message: M) -> Option<(u64, Arrival)> {
+    /// Sends a message and returns its arrival event; `None` if this side's end is closed and
+    /// nothing was sent.
+    pub fn send(
+        &mut self,
+        now_ms: u64,
+        id: SessionId,
+        from: Side,
+        message: M,
+    ) -> Option<(u64, Arrival)> {
         let delay = self.delay();
         let to = from.other();
-        let session = session_of(&mut self.sessions, id).filter(|session| session.open[from as usize])?;
+        let session =
+            session_of(&mut self.sessions, id).filter(|session| session.open[from as usize])?;
         let due = (now_ms + delay).max(session.not_before(to));
         session.on_the_way[to as usize].push_back((due, message));
         Some((due, Arrival { session: id, to }))
     }
 
-    /// Returns the next message that has arrived at side `to`, unless that end is closed or the path to it is cut.
+    /// Returns the next message that has arrived at side `to`, unless that end is closed or the
+    /// path to it is cut.
     pub fn take(&mut self, now_ms: u64, id: SessionId, to: Side) -> Option<M> {
         let session = session_of(&mut self.sessions, id)?;
         let is_cut = !self.cuts.is_empty() && self.cuts.contains_key(&session.way(to));
@@ -213,8 +233,15 @@ impl<M> Network<M> {
         self.session(id).is_some_and(|session| session.open[side as usize])
     }
 
-    /// Closes one side's end, as its process or operating system would. With `reset`, messages in transit are lost.
-    pub fn close(&mut self, now_ms: u64, id: SessionId, by: Side, reset: bool) -> Option<(u64, Notice)> {
+    /// Closes one side's end, as its process or operating system would. With `reset`, messages in
+    /// transit are lost.
+    pub fn close(
+        &mut self,
+        now_ms: u64,
+        id: SessionId,
+        by: Side,
+        reset: bool,
+    ) -> Option<(u64, Notice)> {
         let delay = self.delay();
         let lost = if reset { self.stream.number() } else { 0 };
         let to = by.other();
@@ -247,7 +274,8 @@ impl<M> Network<M> {
         session.as_mut()
     }
 
-    /// Returns whether this notice makes the side detect that its session is over. If so, closes that side's end.
+    /// Returns whether this notice makes the side detect that its session is over. If so, closes
+    /// that side's end.
     pub fn noticed(&mut self, notice: Notice) -> bool {
         let Some(session) = self.session(notice.session) else { return false };
         let cut = self.cuts.get(&session.way(notice.to)).map(|cut| cut.number);
@@ -282,11 +310,13 @@ impl<M> Network<M> {
         let to = if matches!(way.1, Machine::Host(_)) { Side::Host } else { Side::Coordinator };
         let on = move |session: &Session<M>| session.way(to) == way && session.open[to as usize];
         let numbered = (0..).map(SessionId).zip(&self.sessions);
-        numbered.filter(move |(_, session)| session.as_ref().is_some_and(on)).map(move |(id, _)| (id, to))
+        numbered
+            .filter(move |(_, session)| session.as_ref().is_some_and(on))
+            .map(move |(id, _)| (id, to))
     }
 
-    /// Removes one cut from a path. After the last cut, waiting messages arrive with a new delay, and each side learns
-    /// if its peer closed the session during the cut.
+    /// Removes one cut from a path. After the last cut, waiting messages arrive with a new delay,
+    /// and each side learns if its peer closed the session during the cut.
     pub fn heal(&mut self, now_ms: u64, way: Way) -> (Due<Arrival>, Due<Notice>) {
         let mut arrivals = Vec::new();
         let mut notices = Vec::new();
@@ -300,7 +330,8 @@ impl<M> Network<M> {
             let Some(session) = session_of(&mut self.sessions, id) else { continue };
             let mut due_before = now_ms;
             for (due, _) in &mut session.on_the_way[side as usize] {
-                let delay = self.stream.between(self.settings.delay_min_ms, self.settings.delay_max_ms);
+                let delay =
+                    self.stream.between(self.settings.delay_min_ms, self.settings.delay_max_ms);
                 *due = (now_ms + delay).max(*due).max(due_before);
                 due_before = *due;
                 arrivals.push((*due, Arrival { session: id, to: side }));
@@ -332,7 +363,8 @@ mod tests {
     struct Rig {
         network: Network<u32>,
         queue: Queue<Event>,
-        /// The received messages as (time, side, message). `None` means that the side detected the end of the session.
+        /// The received messages as (time, side, message). `None` means that the side detected the
+        /// end of the session.
         seen: Vec<(u64, Side, Option<u32>)>,
     }
 
@@ -462,7 +494,11 @@ mod tests {
                 assert!(rig.network.sessions.iter().all(Option::is_none));
             } else {
                 assert_eq!(rig.messages(Side::Coordinator), (0..10).collect::<Vec<_>>());
-                assert!(rig.seen.iter().all(|(at_ms, _, message)| *at_ms > heal_at_ms && message.is_some()));
+                assert!(
+                    rig.seen
+                        .iter()
+                        .all(|(at_ms, _, message)| *at_ms > heal_at_ms && message.is_some())
+                );
                 assert!(rig.network.is_open(id, Side::Host));
             }
         }

@@ -2,7 +2,8 @@
 
 use lote_shared::network::PeerId;
 
-/// The bytes before the key in a peer id. They mark the key as unhashed, and give its length and type.
+/// The bytes before the key in a peer id. They mark the key as unhashed, and give its length and
+/// type.
 const HEAD: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
 
 /// Returns the peer id for this number. No private key exists for it.

@@ -23,8 +23,9 @@ struct Slot<E> {
     next: u32,
 }
 
-/// Events in time order. Each millisecond has many events, so the queue keeps one list per millisecond instead of a
-/// heap. The most recently freed slot is reused first, because it is probably still in the CPU cache.
+/// Events in time order. Each millisecond has many events, so the queue keeps one list per
+/// millisecond instead of a heap. The most recently freed slot is reused first, because it is
+/// probably still in the CPU cache.
 #[derive(Debug)]
 pub struct Queue<E> {
     now_ms: u64,

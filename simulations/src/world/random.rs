@@ -1,7 +1,8 @@
 //! Every random choice of a run, from one seed, in named streams.
 //!
-//! A stream's draws depend on the seed, its name and its numbers alone, so that one more draw in one place does not
-//! change what happens everywhere else. Integers only: floating-point functions differ between machines.
+//! A stream's draws depend on the seed, its name and its numbers alone, so that one more draw in
+//! one place does not change what happens everywhere else. Integers only: floating-point functions
+//! differ between machines.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -48,10 +49,12 @@ impl Random {
         Stream(Generator::Long(Box::new(ChaCha8Rng::from_seed(*blake3::hash(&bytes).as_bytes()))))
     }
 
-    /// Like `stream`, but very cheap to create and meant for a few draws. Every simulated process has such a stream.
+    /// Like `stream`, but very cheap to create and meant for a few draws. Every simulated process
+    /// has such a stream.
     pub fn short_stream(self, name: &str, numbers: &[u64]) -> Stream {
         let parts = name.bytes().map(u64::from).chain(numbers.iter().copied());
-        let sum = parts.fold(mix(self.seed ^ GOLDEN), |sum, part| mix(sum.wrapping_add(GOLDEN) ^ part));
+        let sum =
+            parts.fold(mix(self.seed ^ GOLDEN), |sum, part| mix(sum.wrapping_add(GOLDEN) ^ part));
         Stream(Generator::Short(sum))
     }
 }
@@ -103,7 +106,8 @@ impl Stream {
 /// −log2(x / 2^64) with [`LOG_BITS`] fraction bits, for x > 0.
 fn minus_log2(x: u64) -> u64 {
     let zeros = x.leading_zeros();
-    // x = mantissa * 2^(64 - zeros) with the mantissa in [1/2, 1), here in [1, 2) with 63 fraction bits.
+    // x = mantissa * 2^(64 - zeros) with the mantissa in [1/2, 1), here in [1, 2) with 63 fraction
+    // bits.
     let mut mantissa = x << zeros;
     let mut fraction = 0_u64;
     for _ in 0..LOG_BITS {
@@ -133,9 +137,11 @@ mod tests {
         }
         // Pinned: a changed generator would silently change what every recorded seed means.
         assert_eq!(draw(1, "network", &[]), 3_699_371_551_879_321_363);
-        let draw = |seed, name, numbers: &[u64]| Random::new(seed).short_stream(name, numbers).number();
+        let draw =
+            |seed, name, numbers: &[u64]| Random::new(seed).short_stream(name, numbers).number();
         assert_eq!(draw(1, "process", &[7, 1]), draw(1, "process", &[7, 1]));
-        let all = [draw(1, "process", &[7, 1]), draw(2, "process", &[7, 1]), draw(1, "other", &[7, 1])];
+        let all =
+            [draw(1, "process", &[7, 1]), draw(2, "process", &[7, 1]), draw(1, "other", &[7, 1])];
         let all = [&all[..], &[draw(1, "process", &[1, 7]), draw(1, "process", &[7, 2])]].concat();
         assert!((1..all.len()).all(|at| !all[..at].contains(&all[at])), "{all:?}");
     }

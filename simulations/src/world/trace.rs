@@ -1,7 +1,7 @@
 //! The trace of a run: a hash of all events, and the most recent events as text.
 //!
-//! Two runs with the same hash had identical events in the same order. So running a seed twice detects code that
-//! depends on a real clock, unseeded randomness or the order of a hash map.
+//! Two runs with the same hash had identical events in the same order. So running a seed twice
+//! detects code that depends on a real clock, unseeded randomness or the order of a hash map.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -88,14 +88,16 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Creates a trace that keeps the last `keep` events as text, and passes every event to the listener.
+    /// Creates a trace that keeps the last `keep` events as text, and passes every event to the
+    /// listener.
     pub fn new(keep: usize, listener: Option<Listener>) -> Trace {
         let hasher = blake3::Hasher::new();
         let piece = Vec::with_capacity(PIECE_BYTES);
         Trace { hasher, piece, events: 0, keep, lines: VecDeque::new(), listener }
     }
 
-    /// Records an event. `payload` is hashed; `detail` builds the description, and is called only if the text is needed.
+    /// Records an event. `payload` is hashed; `detail` builds the description, and is called only
+    /// if the text is needed.
     pub fn event(
         &mut self,
         at_ms: u64,
@@ -106,7 +108,8 @@ impl Trace {
     ) {
         self.events += 1;
         // Hash the lengths first, so that different events never give the same bytes.
-        let head = [at_ms, source.code(), kind.len() as u64, payload.len() as u64].map(u64::to_le_bytes);
+        let head =
+            [at_ms, source.code(), kind.len() as u64, payload.len() as u64].map(u64::to_le_bytes);
         for part in [head.as_flattened(), kind.as_bytes(), payload] {
             self.piece.extend_from_slice(part);
         }
@@ -117,7 +120,8 @@ impl Trace {
         if self.keep == 0 && self.listener.is_none() {
             return;
         }
-        let line = Line { at_ms, source, kind, detail: detail().chars().take(DETAIL_MAX).collect() };
+        let line =
+            Line { at_ms, source, kind, detail: detail().chars().take(DETAIL_MAX).collect() };
         if let Some(listener) = &mut self.listener {
             listener(&line);
         }

@@ -4,7 +4,11 @@ use lote_simulations::{Scenario, run};
 use std::process::{Command, Output};
 
 fn sim(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_lote-sim")).arg("sim").args(arguments).output().expect("it starts")
+    Command::new(env!("CARGO_BIN_EXE_lote-sim"))
+        .arg("sim")
+        .args(arguments)
+        .output()
+        .expect("it starts")
 }
 
 fn text(output: &Output) -> String {
@@ -22,7 +26,8 @@ fn another_process_sees_the_same_run() {
     let mut scenario = Scenario::first_light();
     scenario.job.tasks = 600;
     let here = run(&scenario, 11);
-    let there = sim(&[&["run", "first-light", "--seed", "11", "--output", "json"], &SMALL[..]].concat());
+    let there =
+        sim(&[&["run", "first-light", "--seed", "11", "--output", "json"], &SMALL[..]].concat());
     assert!(there.status.success(), "{there:?}");
     let there = json(&there);
     assert_eq!(there["trace"], here.hash.to_string());
@@ -31,8 +36,16 @@ fn another_process_sees_the_same_run() {
 
 #[test]
 fn a_sweep_stops_at_a_planted_bug_and_says_how_to_see_it_again() {
-    let found =
-        sim(&["sweep", "storm", "--seeds", "40", "--plant", "AcknowledgeBeforeDurable", "--output", "json"]);
+    let found = sim(&[
+        "sweep",
+        "storm",
+        "--seeds",
+        "40",
+        "--plant",
+        "AcknowledgeBeforeDurable",
+        "--output",
+        "json",
+    ]);
     assert!(!found.status.success(), "{found:?}");
     let found = json(&found);
     assert_eq!(found["found"]["violations"][0]["invariant"], "no_acknowledged_write_lost");
@@ -47,7 +60,8 @@ fn a_sweep_stops_at_a_planted_bug_and_says_how_to_see_it_again() {
 
 #[test]
 fn a_clean_sweep_a_page_and_a_part_of_a_run() {
-    let swept = sim(&[&["sweep", "quiet", "--seeds", "3", "--output", "json"], &SMALL[..]].concat());
+    let swept =
+        sim(&[&["sweep", "quiet", "--seeds", "3", "--output", "json"], &SMALL[..]].concat());
     assert!(swept.status.success(), "{swept:?}");
     assert_eq!(json(&swept)["runs"], 3);
     let page = std::env::temp_dir().join(format!("lote-sim-{}.html", std::process::id()));

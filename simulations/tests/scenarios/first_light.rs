@@ -1,5 +1,6 @@
-//! Tests that one coordinator and 50 nodes finish 10 000 tasks while hosts, workers, connections and the coordinator
-//! fail, and that a seed always gives the same run. (The tests of `lote sim` check determinism across processes.)
+//! Tests that one coordinator and 50 nodes finish 10 000 tasks while hosts, workers, connections
+//! and the coordinator fail, and that a seed always gives the same run. (The tests of `lote sim`
+//! check determinism across processes.)
 
 use lote_simulations::scenario::{FaultsScenario, JobScenario, RunTime};
 use lote_simulations::{Counts, Report, Scenario, run};
@@ -16,7 +17,8 @@ fn check(seeds: impl Iterator<Item = u64>) {
         assert_eq!(report.tasks, 10_000);
         assert!(report.counts.tasks_packed > 9_900, "{report}");
     }
-    // Check that each of these events occurred in some run: runs without faults would prove nothing.
+    // Check that each of these events occurred in some run: runs without faults would prove
+    // nothing.
     let marks: [Mark; 9] = [
         ("host crashes", |counts| counts.host_crashes),
         ("coordinator crashes", |counts| counts.coordinator_crashes),
@@ -65,8 +67,10 @@ fn the_same_seed_is_the_same_run_and_another_is_not() {
 fn what_one_node_hoards_goes_to_idle_nodes_and_does_not_come_and_go() {
     let mut scenario = Scenario::named("slow-log").expect("it is built in");
     scenario.faults = FaultsScenario::default();
-    scenario.job = JobScenario { run_time_ms: RunTime::Fixed(0), failing: 0, hanging: 0, ..scenario.job };
-    let long = JobScenario { run_time_ms: RunTime::Fixed(3_000), from_ms: 20_000, ..scenario.job.clone() };
+    scenario.job =
+        JobScenario { run_time_ms: RunTime::Fixed(0), failing: 0, hanging: 0, ..scenario.job };
+    let long =
+        JobScenario { run_time_ms: RunTime::Fixed(3_000), from_ms: 20_000, ..scenario.job.clone() };
     scenario.more_jobs = vec![long];
     let report = run(&scenario, 1);
     assert!(report.is_clean(), "{report}");
@@ -75,7 +79,8 @@ fn what_one_node_hoards_goes_to_idle_nodes_and_does_not_come_and_go() {
     assert!(asked_back < report.tasks, "tasks went to and fro: {report}");
 }
 
-/// The users' shares over a day are equal, regardless of how they divide their work into jobs and tasks.
+/// The users' shares over a day are equal, regardless of how they divide their work into jobs and
+/// tasks.
 #[test]
 fn three_people_get_the_same_and_no_slot_stays_empty() {
     let report = run(&Scenario::named("turns").expect("it is built in"), 1);

@@ -1,4 +1,5 @@
-//! Tests three coordinators under all kinds of faults. Every seed must pass the checks and exercise the scenario's main faults.
+//! Tests three coordinators under all kinds of faults. Every seed must pass the checks and exercise
+//! the scenario's main faults.
 
 use lote_simulations::{Report, Scenario, run};
 

@@ -1,5 +1,5 @@
-//! Tests the simulator's checks: each planted bug is found within a range of seeds, and runs without a planted bug are clean.
-//! `docs/development/planted-bugs.md` has the table.
+//! Tests the simulator's checks: each planted bug is found within a range of seeds, and runs
+//! without a planted bug are clean. `docs/development/planted-bugs.md` has the table.
 
 use lote_simulations::{Options, Sabotage, Scenario, run, run_with};
 use std::ops::RangeInclusive;
@@ -8,15 +8,19 @@ fn scenario(name: &str) -> Scenario {
     Scenario::named(name).expect("it is built in")
 }
 
-/// Asserts that one of `seeds` finds the bug through an `expected` invariant. For a bug that only a few seeds in a thousand reveal, the
-/// range starts at a seed known to find it. It is still a range, because code changes alter the run that a seed produces.
+/// Asserts that one of `seeds` finds the bug through an `expected` invariant. For a bug that only a
+/// few seeds in a thousand reveal, the range starts at a seed known to find it. It is still a
+/// range, because code changes alter the run that a seed produces.
 fn check(sabotage: Sabotage, seeds: RangeInclusive<u64>, expected: &[&str]) {
     let scenario = scenario(sabotage.scenario());
     let found = seeds.clone().find_map(|seed| {
-        let report = run_with(&scenario, seed, Options { sabotage: Some(sabotage), ..Options::default() });
+        let report =
+            run_with(&scenario, seed, Options { sabotage: Some(sabotage), ..Options::default() });
         report.violations.first().map(|violation| (seed, violation.invariant))
     });
-    let Some((seed, invariant)) = found else { panic!("{sabotage:?} was not found in the seeds {seeds:?}") };
+    let Some((seed, invariant)) = found else {
+        panic!("{sabotage:?} was not found in the seeds {seeds:?}")
+    };
     println!("{sabotage:?} found by seed {seed} of {}: {invariant}", scenario.name);
     assert!(expected.contains(&invariant), "{sabotage:?} violated {invariant} with seed {seed}");
 }

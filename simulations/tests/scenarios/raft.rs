@@ -1,8 +1,10 @@
-//! Tests the Raft simulation: runs are deterministic, they violate no invariant, and each planted bug is found.
+//! Tests the Raft simulation: runs are deterministic, they violate no invariant, and each planted
+//! bug is found.
 
 use lote_simulations::raft::{Bug, Options, run, run_with};
 
-/// The number of seeds to try, starting at a seed known to find the bug. One seed is not enough, because code changes alter its run.
+/// The number of seeds to try, starting at a seed known to find the bug. One seed is not enough,
+/// because code changes alter its run.
 const SEEDS: u64 = 60;
 
 /// Asserts that a seed from `known` onwards finds the bug through an `expected` invariant.
@@ -49,7 +51,8 @@ macro_rules! found {
     };
 }
 
-// Some bugs list several invariants: in debug builds an openraft assertion stops the member, in release builds another check fails.
+// Some bugs list several invariants: in debug builds an openraft assertion stops the member, in
+// release builds another check fails.
 found! {
     entries_that_count_before_they_are_synced: AcknowledgeBeforeSync by seed 1 and "members_go_on";
     a_vote_that_is_given_before_it_is_durable: VoteBeforeSync by seed 20

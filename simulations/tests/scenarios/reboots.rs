@@ -1,4 +1,5 @@
-//! Tests node reboots under faults, with tasks either ended or awaited. Every task must end, and never run twice at the same time.
+//! Tests node reboots under faults, with tasks either ended or awaited. Every task must end, and
+//! never run twice at the same time.
 
 use lote_simulations::{Scenario, run};
 

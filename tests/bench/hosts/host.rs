@@ -6,7 +6,9 @@ use lote_shared::model::{
     AttemptOutcome, AttemptRef, BootId, HostCapacity, Machine, NodeKey, Resources, Usage,
 };
 use lote_shared::network::{Config, Identity, Network};
-use lote_shared::protocol::host::{Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome};
+use lote_shared::protocol::host::{
+    Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome,
+};
 use lote_shared::protocol::session::LeaseClock;
 use lote_worker::attempt::own::Home;
 use lote_worker::clock::Clock;
@@ -66,14 +68,20 @@ impl Host {
         let hello = Hello {
             name: self.name,
             boot: BootId(rand::random()),
-            capacity: HostCapacity { cores: self.cores, memory_mib: MEMORY_MIB, disk_mib: DISK_MIB, labels },
+            capacity: HostCapacity {
+                cores: self.cores,
+                memory_mib: MEMORY_MIB,
+                disk_mib: DISK_MIB,
+                labels,
+            },
             software: lote_shared::software::name().to_owned(),
             address: "127.0.0.1".to_owned(),
             nodes: Vec::new(),
             attempts: Vec::new(),
             machine: self.machine,
         };
-        let running = Running { hello, outgoing, clock, seen, nodes: BTreeMap::new(), ends: BTreeSet::new() };
+        let running =
+            Running { hello, outgoing, clock, seen, nodes: BTreeMap::new(), ends: BTreeSet::new() };
         tokio::spawn(running.run(session));
         Ok(())
     }
@@ -115,7 +123,8 @@ impl Running {
 
     fn on_time(&mut self) {
         let now = self.clock.now();
-        while let Some(ended) = self.ends.first().copied().filter(|(end_ms, ..)| *end_ms <= now.ms) {
+        while let Some(ended) = self.ends.first().copied().filter(|(end_ms, ..)| *end_ms <= now.ms)
+        {
             self.ends.remove(&ended);
             let (_, node, attempt) = ended;
             self.end(node, attempt, exited());
@@ -260,9 +269,11 @@ fn exited() -> AttemptOutcome {
     AttemptOutcome::Exited { exit_code: 0, upload: None }
 }
 
-/// A random run time between zero and twice the command's `sleep`, so that tasks which start together do not end together.
+/// A random run time between zero and twice the command's `sleep`, so that tasks which start
+/// together do not end together.
 fn length_ms(work: &Work) -> u64 {
-    let seconds = work.launch.spec.command_line.strip_prefix("sleep ").and_then(|text| text.parse().ok());
+    let seconds =
+        work.launch.spec.command_line.strip_prefix("sleep ").and_then(|text| text.parse().ok());
     let mean = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).unwrap_or_default();
     let most_ms = u64::try_from(mean.as_millis()).unwrap_or(0).saturating_mul(2);
     rand::random_range(0..=most_ms)

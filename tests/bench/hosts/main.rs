@@ -1,8 +1,9 @@
-//! Runs the hosts of a large cluster in one process, for `leader.py`. They use the worker's real session and node logic over the real
-//! network, but start no processes. A task with the command `sleep SECONDS` takes about that long; any other task ends at once.
+//! Runs the hosts of a large cluster in one process, for `leader.py`. They use the worker's real
+//! session and node logic over the real network, but start no processes. A task with the command
+//! `sleep SECONDS` takes about that long; any other task ends at once.
 //!
-//! The program prints `up` once the leader has accepted all hosts' sessions. The program then answers each input line with the statistics
-//! since the previous line.
+//! The program prints `up` once the leader has accepted all hosts' sessions. The program then
+//! answers each input line with the statistics since the previous line.
 
 mod host;
 mod seen;
@@ -22,7 +23,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 /// Maximum number of concurrent joins. With many more, all handshakes time out on a busy machine.
 const JOINS_AT_ONCE: usize = 2;
-/// Maximum number of concurrent session handshakes. A coordinator rejects any more from one address.
+/// Maximum number of concurrent session handshakes. A coordinator rejects any more from one
+/// address.
 const GREETINGS_AT_ONCE: usize = 64;
 /// The number of tries, because a request may time out on a busy machine.
 const TRIES: usize = 5;
@@ -48,7 +50,8 @@ async fn main() -> anyhow::Result<()> {
     open_files::take_all();
     let token = Token::parse(&join)?;
     let admissions = futures::stream::iter(0..hosts).map(|number| admit(&token, number, cores));
-    // Let all hosts join before any session starts, because each open session is notified of every new member.
+    // Let all hosts join before any session starts, because each open session is notified of every
+    // new member.
     let admitted: Vec<Host> = admissions.buffer_unordered(JOINS_AT_ONCE).try_collect().await?;
     let seen = Arc::new(Seen::default());
     for (number, host) in admitted.into_iter().enumerate() {
@@ -79,7 +82,8 @@ async fn admit(token: &Token, number: usize, cores: u32) -> anyhow::Result<Host>
     }
     let answer = answer.context("joining the cluster")?;
     let coordinators = answer.members.iter().map(|member| {
-        let addresses = member.addresses.iter().filter_map(|address| address.parse().ok()).collect();
+        let addresses =
+            member.addresses.iter().filter_map(|address| address.parse().ok()).collect();
         Ok((member.peer.parse()?, addresses))
     });
     let coordinators = coordinators.collect::<anyhow::Result<Vec<(PeerId, Vec<Multiaddr>)>>>()?;

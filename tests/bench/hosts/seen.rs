@@ -43,7 +43,8 @@ impl Seen {
         let empty = Waits { since: monotonic(), micros: Vec::new() };
         let mut micros = std::mem::replace(&mut *self.waits.lock(), empty).micros;
         micros.sort_unstable();
-        let at = |percent: usize| micros.get(micros.len() * percent / 100).copied().unwrap_or_default();
+        let at =
+            |percent: usize| micros.get(micros.len() * percent / 100).copied().unwrap_or_default();
         format!(r#"{{"starts": {}, "p50Us": {}, "p99Us": {}}}"#, micros.len(), at(50), at(99))
     }
 }

@@ -26,13 +26,15 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Runs `work`, and panics if it uses more time or memory than a parser should for an input of `bytes` bytes.
+/// Runs `work`, and panics if it uses more time or memory than a parser should for an input of
+/// `bytes` bytes.
 pub fn bounded<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let time = Duration::from_millis(30) + Duration::from_micros(5) * bytes as u32;
     within(time, (16 << 20) + 256 * bytes, work)
 }
 
-/// Runs `work`, and panics if its CPU time exceeds `time` or its peak memory exceeds `memory` bytes.
+/// Runs `work`, and panics if its CPU time exceeds `time` or its peak memory exceeds `memory`
+/// bytes.
 pub fn within<T>(time: Duration, memory: usize, work: impl FnOnce() -> T) -> T {
     let began = processor();
     let held = HELD.load(Relaxed);

@@ -1,8 +1,11 @@
-//! Autoscale formulas: every run is fast, its results text is a formula that gives the same results, and arithmetic matches `f64`.
+//! Autoscale formulas: every run is fast, its results text is a formula that gives the same
+//! results, and arithmetic matches `f64`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_core::autoscale::{Formula, Inputs, LENGTH_MAX, Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets};
+use lote_core::autoscale::{
+    Formula, Inputs, LENGTH_MAX, Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets,
+};
 use lote_fuzz::{bounded, within};
 use lote_types::model::Timestamp;
 use std::time::Duration;
@@ -14,7 +17,10 @@ struct History(u64);
 
 impl Samples for History {
     fn of(&self, _: Sampled) -> Vec<(Timestamp, f64)> {
-        (1..=self.0).rev().map(|k| (Timestamp(NOW.0 - SAMPLE_EVERY_MS * k), (k % 7) as f64)).collect()
+        (1..=self.0)
+            .rev()
+            .map(|k| (Timestamp(NOW.0 - SAMPLE_EVERY_MS * k), (k % 7) as f64))
+            .collect()
     }
 }
 
@@ -33,11 +39,13 @@ fuzz_target!(|text: &str| {
     for samples in [History(0), History(2_880)] {
         let found = run(&formula, &samples);
         let of_pool: Vec<&str> = found.results.split(';').take(3).collect();
-        let again = run(&Formula::parse(&of_pool.join(";")).expect("its results are a formula"), &samples);
+        let again =
+            run(&Formula::parse(&of_pool.join(";")).expect("its results are a formula"), &samples);
         assert_eq!((again.targets, again.option, again.error), (found.targets, found.option, None));
         let spaced = format!(" // a remark\n{text}\n;");
         if spaced.chars().count() <= LENGTH_MAX {
-            let spaced = run(&Formula::parse(&spaced).expect("blanks and remarks mean nothing"), &samples);
+            let spaced =
+                run(&Formula::parse(&spaced).expect("blanks and remarks mean nothing"), &samples);
             assert_eq!((spaced.targets, spaced.results), (found.targets, found.results));
         }
     }
@@ -89,13 +97,21 @@ fn calculates(bytes: &[u8]) {
             let left = parts.pop().expect("there are two");
             let of_left = bracketed(left.0, left.2, rank);
             let of_right = bracketed(right.0, right.2, rank + 1);
-            parts.push((format!("{of_left}{operator}{of_right}"), calculate(left.1, right.1), rank));
+            parts.push((
+                format!("{of_left}{operator}{of_right}"),
+                calculate(left.1, right.1),
+                rank,
+            ));
         }
     }
     let (text, expected, _) = parts.pop().expect("there is always one");
     let results = run(&Formula::parse(&format!("x={text}")).expect(&text), &History(0)).results;
-    let found: f64 = results.rsplit_once("x=").and_then(|(_, number)| number.parse().ok()).expect(&results);
-    assert!(found == expected || found.is_nan() && expected.is_nan(), "{text} is {expected}, not {found}");
+    let found: f64 =
+        results.rsplit_once("x=").and_then(|(_, number)| number.parse().ok()).expect(&results);
+    assert!(
+        found == expected || found.is_nan() && expected.is_nan(),
+        "{text} is {expected}, not {found}"
+    );
 }
 
 fn bracketed(text: String, rank: u8, wanted: u8) -> String {

@@ -37,8 +37,11 @@ fuzz_target!(|data: &str| {
 
 fn headers(part: &Part) -> Vec<(String, String)> {
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).expect("the body was text");
-    let mut headers: Vec<_> =
-        part.headers.iter().map(|(name, value)| (name.to_string(), text(value.as_bytes()))).collect();
+    let mut headers: Vec<_> = part
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), text(value.as_bytes())))
+        .collect();
     // The sort is stable, because the order of headers with the same name matters.
     headers.sort_by(|(a, _), (b, _)| a.cmp(b));
     headers

@@ -2,9 +2,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_jobs::submit::env_file;
 use lote_client::text;
 use lote_fuzz::bounded;
+use lote_jobs::submit::env_file;
 
 fuzz_target!(|data: &[u8]| {
     let here = |name: &str| (name == "HOME").then(|| "/home/ann".to_owned());
@@ -13,7 +13,8 @@ fuzz_target!(|data: &[u8]| {
     let mut written = String::new();
     for (name, value) in &found {
         let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\r', r"\r");
-        // Escape `${` by writing its `$` as the default value of a variable that cannot exist, because its name is a newline.
+        // Escape `${` by writing its `$` as the default value of a variable that cannot exist,
+        // because its name is a newline.
         written += &format!("'{name}'=\"{}\" # a remark\n", value.replace("${", "${\n:-$}{"));
     }
     assert_eq!(read(written.as_bytes()).expect(&written), found, "{written}");

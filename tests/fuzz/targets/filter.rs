@@ -1,4 +1,5 @@
-//! `$filter`: the parser accepts the same filters, and selects the same items, as a simple reference implementation.
+//! `$filter`: the parser accepts the same filters, and selects the same items, as a simple
+//! reference implementation.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -40,7 +41,8 @@ fuzz_target!(|text: &str| {
     for member in MEMBERS {
         let plain = Plain { rest: text, member, depth: 0 }.all();
         match &filter {
-            // Ignore errors about the parser's size limits, which the reference implementation does not have.
+            // Ignore errors about the parser's size limits, which the reference implementation does
+            // not have.
             Err(error) if error.what.contains("more than") => {}
             Err(error) => assert_eq!(plain, None, "{error}"),
             Ok(filter) => {
@@ -49,7 +51,10 @@ fuzz_target!(|text: &str| {
                 for path in ["id", "state"] {
                     let Value::Text(value) = member(path) else { continue };
                     let pinned = filter.pinned(path);
-                    assert!(!passes || pinned.is_none_or(|set| set.contains(&value.to_ascii_lowercase())));
+                    assert!(
+                        !passes
+                            || pinned.is_none_or(|set| set.contains(&value.to_ascii_lowercase()))
+                    );
                 }
             }
         }
@@ -82,8 +87,10 @@ impl<'a> Plain<'a> {
 
     fn word(&mut self) -> &'a str {
         self.blank();
-        let end =
-            self.rest.find(|c: char| c.is_whitespace() || "(),'".contains(c)).unwrap_or(self.rest.len());
+        let end = self
+            .rest
+            .find(|c: char| c.is_whitespace() || "(),'".contains(c))
+            .unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
         word

@@ -1,9 +1,10 @@
-//! Argument lists after `:::`: each combination yields one task, whose values replace the placeholders in the command.
+//! Argument lists after `:::`: each combination yields one task, whose values replace the
+//! placeholders in the command.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lote_jobs::submit::lists::of_words;
 use lote_fuzz::bounded;
+use lote_jobs::submit::lists::of_words;
 
 fuzz_target!(|text: &str| {
     let words: Vec<String> = text.split(' ').map(str::to_owned).collect();
@@ -15,7 +16,8 @@ fuzz_target!(|text: &str| {
         (0..words.len()).filter(|at| [":::", ":::+"].contains(&words[*at].as_str())).collect();
     let ends = marks.iter().skip(1).copied().chain([words.len()]);
     let mut entries: Vec<Vec<&str>> = vec![vec![]];
-    // `before` holds the combinations before the last `:::` list. `rows` holds that list's values, zipped with its `:::+` lists.
+    // `before` holds the combinations before the last `:::` list. `rows` holds that list's values,
+    // zipped with its `:::+` lists.
     let (mut before, mut rows): (Vec<Vec<&str>>, Vec<Vec<&str>>) = (vec![vec![]], vec![]);
     let mut most = 1;
     for (mark, end) in marks.iter().zip(ends) {
@@ -25,7 +27,10 @@ fuzz_target!(|text: &str| {
         } else {
             rows = rows.iter().zip(&source).map(|(row, word)| with(row, word)).collect();
         }
-        entries = before.iter().flat_map(|entry| rows.iter().map(|row| [&entry[..], row].concat())).collect();
+        entries = before
+            .iter()
+            .flat_map(|entry| rows.iter().map(|row| [&entry[..], row].concat()))
+            .collect();
         // Many short lists can validly yield a million tasks; skip such inputs.
         most = most.max(entries.len());
         if most > 2_000 {
@@ -34,7 +39,8 @@ fuzz_target!(|text: &str| {
     }
     let read = bounded(text.len() * most, || of_words(&words));
     let Ok(Some(list)) = read else {
-        let is_empty = marks.iter().any(|at| words.get(at + 1).is_none_or(|word| word.starts_with(":::")));
+        let is_empty =
+            marks.iter().any(|at| words.get(at + 1).is_none_or(|word| word.starts_with(":::")));
         let is_parallel = words.iter().any(|word| word.split('/').any(|part| part == "parallel"));
         assert!(marks.is_empty() || is_empty || is_parallel, "{read:?}");
         return;

@@ -1,4 +1,5 @@
-//! Messages between coordinators and workers: a decoded message survives a round trip, and false length fields do no harm.
+//! Messages between coordinators and workers: a decoded message survives a round trip, and false
+//! length fields do no harm.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -36,7 +37,9 @@ fuzz_target!(|input: &[u8]| {
 
 fn message<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
     let message = [&[1, 1], bytes].concat();
-    let Ok(value) = bounded(bytes.len(), || decode::<T>(1, &message, LIMIT_DEFAULT)) else { return };
+    let Ok(value) = bounded(bytes.len(), || decode::<T>(1, &message, LIMIT_DEFAULT)) else {
+        return;
+    };
     let written = encode(1, &value).expect("what was read can be written");
     let again: T = decode(1, &written, LIMIT_DEFAULT).expect("what was written can be read");
     assert_eq!(encode(1, &again).expect("it was written before"), written);

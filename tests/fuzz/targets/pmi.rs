@@ -1,4 +1,5 @@
-//! Fuzzes requests of PMI-1, the start-up protocol of MPI: each answer must be one short line, sent to a rank that made a request.
+//! Fuzzes requests of PMI-1, the start-up protocol of MPI: each answer must be one short line, sent
+//! to a rank that made a request.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

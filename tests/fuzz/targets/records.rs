@@ -1,4 +1,5 @@
-//! Stored records: a decoded record survives a round trip, and false length fields in the input do no harm.
+//! Stored records: a decoded record survives a round trip, and false length fields in the input do
+//! no harm.
 #![no_main]
 
 use bytes::Bytes;
@@ -18,7 +19,8 @@ fuzz_target!(|input: &[u8]| {
 });
 
 fn command(bytes: &[u8]) {
-    // 1 is the codec's format byte. The input's first byte chooses the version: that of the releases, or the current one.
+    // 1 is the codec's format byte. The input's first byte chooses the version: that of the
+    // releases, or the current one.
     let row = [&[1], bytes].concat();
     let Ok(command) = bounded(bytes.len(), || Command::decode(&row)) else { return };
     let written = command.encode(NEWEST).expect("what was read can be written");
@@ -46,7 +48,9 @@ fn record_of_log(bytes: &[u8]) {
     frame.extend(content);
     let frame = Bytes::from(frame);
     let mut chain = record::Chain::default();
-    let Ok((found, size)) = bounded(bytes.len(), || record::decode(&frame, &mut chain)) else { return };
+    let Ok((found, size)) = bounded(bytes.len(), || record::decode(&frame, &mut chain)) else {
+        return;
+    };
     assert_eq!(size, frame.len());
     let mut written = Vec::new();
     record::encode(&found, &mut record::Chain::default(), &mut written);
@@ -56,7 +60,8 @@ fn record_of_log(bytes: &[u8]) {
 
 fn node(bytes: &[u8]) {
     let lengths = bytes.get(9..).unwrap_or_default().as_chunks::<40>().0.iter();
-    let lengths = lengths.map(|entry| u64::from_le_bytes(*entry.last_chunk().expect("it is longer")));
+    let lengths =
+        lengths.map(|entry| u64::from_le_bytes(*entry.last_chunk().expect("it is longer")));
     let length = lengths.fold(0, u64::wrapping_add);
     let depth = bytes.get(4).copied().unwrap_or_default();
     if let Ok(node) = bounded(bytes.len(), || Node::decode(bytes, depth, length)) {
@@ -74,7 +79,8 @@ fn seal(bytes: &[u8]) {
     }
 }
 
-/// One row of the state: the first byte is the length of its key. A damaged row is an error, never a panic.
+/// One row of the state: the first byte is the length of its key. A damaged row is an error, never
+/// a panic.
 fn row(bytes: &[u8]) {
     let Some((length, rest)) = bytes.split_first() else { return };
     let Some((key, value)) = rest.split_at_checked(usize::from(*length)) else { return };

@@ -9,7 +9,9 @@ fuzz_target!(|text: &str| {
     let found = directives(&format!("\n{text}"));
     assert_eq!(directives(&format!("  # remark\n{text}")), found);
     for directive in found {
-        assert!(text.lines().nth(directive.line - 2).is_some_and(|line| line.starts_with("#SBATCH")));
+        assert!(
+            text.lines().nth(directive.line - 2).is_some_and(|line| line.starts_with("#SBATCH"))
+        );
         slurm_seconds(&directive.value);
     }
     foreign_directive(text);

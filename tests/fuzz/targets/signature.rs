@@ -1,9 +1,12 @@
-//! Signed URLs: a signature is valid only for the resource and permissions that were signed, and only during its validity period.
+//! Signed URLs: a signature is valid only for the resource and permissions that were signed, and
+//! only during its validity period.
 #![no_main]
 
 use actix_web::http::header::HeaderMap;
 use libfuzzer_sys::fuzz_target;
-use lote_coordinator::auth::blob::{Access, Denied, Request, authorise, delegation, query_pairs_literal};
+use lote_coordinator::auth::blob::{
+    Access, Denied, Request, authorise, delegation, query_pairs_literal,
+};
 use lote_coordinator::auth::{encode_signature, sign};
 use lote_fuzz::bounded;
 use lote_types::model::Timestamp;
@@ -32,14 +35,16 @@ fuzz_target!(|text: &str| {
         bounded(text.len(), || authorise(&request, &[KEY.to_vec()], None, NOW))
     };
     // If a parameter occurs more than once, the first value counts, so prepending overrides it.
-    let with =
-        |name: &str, value: &str| format!("{name}={}&{query}", value.replace('+', "%2B").replace('&', "%26"));
+    let with = |name: &str, value: &str| {
+        format!("{name}={}&{query}", value.replace('+', "%2B").replace('&', "%26"))
+    };
     let pairs = query_pairs_literal(query);
-    let value =
-        |name: &str| pairs.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value.as_str());
+    let value = |name: &str| {
+        pairs.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value.as_str())
+    };
 
-    let refused =
-        ask(&with("sig", &encode_signature(&[0; 32])), container).expect_err("nobody has signed this");
+    let refused = ask(&with("sig", &encode_signature(&[0; 32])), container)
+        .expect_err("nobody has signed this");
     let Denied::Failed(why) = refused else { return };
     let signed = why.strip_prefix("the signature does not match; the server signed `");
     let Some(signed) = signed.and_then(|text| text.strip_suffix('`')) else { return };
@@ -48,22 +53,31 @@ fuzz_target!(|text: &str| {
     let key = if is_delegated { delegation::key(KEY, &parts).to_vec() } else { KEY.to_vec() };
     let signature = with("sig", &encode_signature(&sign(&key, signed)));
     let grant = match ask(&signature, container) {
-        Err(Denied::Failed(why)) => return assert!(!why.starts_with("the signature does not"), "{why}"),
+        Err(Denied::Failed(why)) => {
+            return assert!(!why.starts_with("the signature does not"), "{why}");
+        }
         Err(_) => return,
         Ok(Access::Owner | Access::Container) => panic!("a signature gives no more than it names"),
         Ok(Access::Signature(grant)) => grant,
     };
     assert_eq!(grant.permissions, value("sp"));
     assert!(Timestamp::parse(value("se")).is_some_and(|end| end > NOW));
-    assert!(value("st").is_empty() || Timestamp::parse(value("st")).is_some_and(|start| start <= NOW));
+    assert!(
+        value("st").is_empty() || Timestamp::parse(value("st")).is_some_and(|start| start <= NOW)
+    );
     for name in ["sp", "st", "se", "sip", "spr"] {
         let changed = format!("{name}={}1&{signature}", value(name).replace(['&', '+', '%'], "."));
         assert!(ask(&changed, container).is_err(), "{name} can be changed");
     }
     let is_of_account = !pairs.iter().any(|(name, _)| name == "sr");
     // A field that sets a header is either signed or ignored.
-    match ask(&format!("rsct={}1&{signature}", value("rsct").replace(['&', '+', '%'], ".")), container) {
-        Ok(access) => assert_eq!(access.overrides().and_then(|all| all.content_type.as_ref()), None),
+    match ask(
+        &format!("rsct={}1&{signature}", value("rsct").replace(['&', '+', '%'], ".")),
+        container,
+    ) {
+        Ok(access) => {
+            assert_eq!(access.overrides().and_then(|all| all.content_type.as_ref()), None)
+        }
         Err(_) => assert!(!is_of_account),
     }
     assert_eq!(ask(&signature, &format!("{container}x")).is_ok(), is_of_account);

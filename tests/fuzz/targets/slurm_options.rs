@@ -1,4 +1,5 @@
-//! The options of Slurm's commands: no value makes `sbatch` or `srun` panic, and each task of a step is placed on a node.
+//! The options of Slurm's commands: no value makes `sbatch` or `srun` panic, and each task of a
+//! step is placed on a node.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

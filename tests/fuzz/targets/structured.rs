@@ -1,4 +1,5 @@
-//! Structured bodies: the content decodes correctly however the body is split, and an incomplete or damaged body is rejected.
+//! Structured bodies: the content decodes correctly however the body is split, and an incomplete or
+//! damaged body is rejected.
 #![no_main]
 
 use bytes::Bytes;
@@ -41,7 +42,8 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(decoded(&body, cut), None, "byte {at} was changed");
 });
 
-/// Encodes `content` in segments of `size` bytes, since other clients may choose any segment length.
+/// Encodes `content` in segments of `size` bytes, since other clients may choose any segment
+/// length.
 fn in_segments(content: &[u8], size: usize) -> Vec<u8> {
     let sum = |part: &[u8]| {
         let mut digest = Digest::new();

@@ -18,6 +18,10 @@ fuzz_target!(|bytes: &[u8]| {
         let (folder, _) = split(&entry.path);
         assert!(as_path(&entry.path).components().all(|part| matches!(part, Component::Normal(_))));
         assert!(index.below(folder).any(|found| found == entry));
-        assert!(entry.content.is_none() || folder.is_empty() || index.get(folder).is_some_and(Entry::is_folder));
+        assert!(
+            entry.content.is_none()
+                || folder.is_empty()
+                || index.get(folder).is_some_and(Entry::is_folder)
+        );
     }
 });

@@ -1,8 +1,10 @@
-//! The worker's end of the keeper's socket: finds or starts the keeper, does the handshake, and requests the list of attempts.
+//! The worker's end of the keeper's socket: finds or starts the keeper, does the handshake, and
+//! requests the list of attempts.
 //!
-//! [`connect`] returns once it has the boot id and the list. Requests then go through a [`KeeperLink`], batched into frames, and batches of
-//! events arrive on a bounded channel. That channel closes when the connection is lost. Only reconnecting shows whether the keeper
-//! survived: the same boot id means that everything still runs.
+//! [`connect`] returns once it has the boot id and the list. Requests then go through a
+//! [`KeeperLink`], batched into frames, and batches of events arrive on a bounded channel. That
+//! channel closes when the connection is lost. Only reconnecting shows whether the keeper survived:
+//! the same boot id means that everything still runs.
 
 use super::sockets::socket_path;
 use super::versions::{KeeperFeatures, greeting};
@@ -22,13 +24,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 #[doc(hidden)]
 pub use {
-    super::versions::KeeperFeatures as Knows, KeeperConfig as Config, KeeperConnection as Connection,
-    KeeperLink as Link,
+    super::versions::KeeperFeatures as Knows, KeeperConfig as Config,
+    KeeperConnection as Connection, KeeperLink as Link,
 };
 
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// How many times to try starting the keeper in a systemd scope. The first tries may fail while the previous keeper is still exiting.
+/// How many times to try starting the keeper in a systemd scope. The first tries may fail while the
+/// previous keeper is still exiting.
 const SCOPE_TRIES: u32 = 12;
 const REQUESTS_QUEUED_MAX: usize = 65_536;
 const REQUESTS_PER_FRAME_MAX: usize = 512;
@@ -93,7 +96,8 @@ pub struct KeeperConnection {
     pub process: u32,
     pub is_shutting_down: bool,
     pub running: Vec<Running>,
-    /// Exits not yet acknowledged, each with the data that the worker saved for the attempt (empty for an earlier keeper's exits).
+    /// Exits not yet acknowledged, each with the data that the worker saved for the attempt (empty
+    /// for an earlier keeper's exits).
     pub exited: Vec<(Exit, Vec<u8>)>,
     /// Further events about the exited attempts, such as [`Event::Used`].
     pub told: Vec<Event>,
@@ -107,8 +111,12 @@ pub async fn connect(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
     connect_with_boot(config, None).await
 }
 
-/// Like [`connect`], and a keeper that has to be started takes this boot id instead of a random one.
-pub async fn connect_with_boot(config: &KeeperConfig, boot: Option<u64>) -> Result<KeeperConnection, Error> {
+/// Like [`connect`], and a keeper that has to be started takes this boot id instead of a random
+/// one.
+pub async fn connect_with_boot(
+    config: &KeeperConfig,
+    boot: Option<u64>,
+) -> Result<KeeperConnection, Error> {
     let started = Instant::now();
     let mut pause = Duration::from_millis(2);
     let mut starts = 0;
@@ -132,7 +140,8 @@ pub async fn connect_with_boot(config: &KeeperConfig, boot: Option<u64>) -> Resu
             starts += 1;
             if config.wants_scope && starts == SCOPE_TRIES + 1 {
                 tracing::warn!(
-                    "the keeper does not start; trying without a scope of systemd, and so without kernel limits (see keeper.log)"
+                    "the keeper does not start; trying without a scope of systemd, and so without \
+                     kernel limits (see keeper.log)"
                 );
             }
             child = Some(start(config, config.wants_scope && starts <= SCOPE_TRIES, boot)?);
@@ -153,8 +162,8 @@ pub async fn find(config: &KeeperConfig) -> Result<KeeperConnection, Error> {
     timeout(ANSWER_WITHIN, greet(open(config).await?)).await.map_err(silent)?
 }
 
-/// Reaps the keeper, which is the worker's child, when it exits. The keeper outlives the worker or ends at its request, so a blocked thread
-/// with a 16 KiB stack is the simplest way to wait.
+/// Reaps the keeper, which is the worker's child, when it exits. The keeper outlives the worker or
+/// ends at its request, so a blocked thread with a 16 KiB stack is the simplest way to wait.
 fn reap_in_time(child: Option<std::process::Child>) {
     let Some(mut child) = child else { return };
     let waiter = std::thread::Builder::new().name("keeper-wait".into()).stack_size(16 * 1024);
@@ -170,7 +179,11 @@ async fn open(config: &KeeperConfig) -> io::Result<UnixStream> {
 }
 
 /// Starts the keeper detached: in its own session, and without the worker's standard streams.
-fn start(config: &KeeperConfig, in_scope: bool, boot: Option<u64>) -> Result<std::process::Child, Error> {
+fn start(
+    config: &KeeperConfig,
+    in_scope: bool,
+    boot: Option<u64>,
+) -> Result<std::process::Child, Error> {
     let failed = |source: io::Error| {
         let words: Vec<_> = config.command.iter().map(|w| w.to_string_lossy()).collect();
         Error::Start { command: words.join(" "), source }
@@ -178,7 +191,11 @@ fn start(config: &KeeperConfig, in_scope: bool, boot: Option<u64>) -> Result<std
     let (program, arguments) =
         config.command.split_first().ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
 
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.directory).map_err(failed)?;
+    std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&config.directory)
+        .map_err(failed)?;
     let log = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
@@ -217,7 +234,9 @@ async fn greet(stream: UnixStream) -> Result<KeeperConnection, Error> {
             match event {
                 Event::Hello { boot, process } => hello = Some((boot, process)),
                 Event::ShuttingDown => is_shutting_down = true,
-                Event::Used { .. } | Event::UsedAtMost { .. } | Event::Result { .. } => told.push(event),
+                Event::Used { .. } | Event::UsedAtMost { .. } | Event::Result { .. } => {
+                    told.push(event)
+                }
                 Event::Listing { running, exited } => {
                     let Some((boot, process)) = hello else { return Err(Error::Gone) };
                     let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
@@ -287,7 +306,8 @@ async fn write_requests(
         };
         match written {
             Ok(()) => batch.clear(),
-            // The keeper has exited. The host learns of that from the events, and features whether it is a fault.
+            // The keeper has exited. The host learns of that from the events, and features whether
+            // it is a fault.
             Err(Error::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => return,
             Err(error) => return tracing::warn!(%error, "lost the connection to the keeper"),
         }

@@ -1,4 +1,5 @@
-//! The keeper's end of its connection with the worker: one thread reads requests, and another writes events.
+//! The keeper's end of its connection with the worker: one thread reads requests, and another
+//! writes events.
 
 use super::wire::{self, Event};
 use super::{Keeper, say, sys, versions};

@@ -6,7 +6,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two re-pinnings. Short tasks reserve cores hundreds of times a second, and re-pinning may have to scan all processes.
+/// The pause between two re-pinnings. Short tasks reserve cores hundreds of times a second, and
+/// re-pinning may have to scan all processes.
 const MOVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The cores on which the calling thread may run.
@@ -64,7 +65,8 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
         let mut state = keeper.lock();
         let wanted = state.shared_cores.clone();
         let mut moves = Vec::new();
-        for (key, entry) in state.table.entries.iter_mut().filter(|(_, entry)| entry.main.is_some()) {
+        for (key, entry) in state.table.entries.iter_mut().filter(|(_, entry)| entry.main.is_some())
+        {
             if let Some(cores) = entry.shared_cores.as_mut().filter(|cores| **cores != wanted) {
                 moves.push((key.clone(), std::mem::replace(cores, wanted.clone())));
             }
@@ -74,7 +76,9 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
             continue;
         }
         drop(state);
-        moves.retain(|(key, _)| !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted)));
+        moves.retain(|(key, _)| {
+            !keeper.groups.as_ref().is_some_and(|groups| groups.move_to(key, &wanted))
+        });
         // Scan twice, to catch processes that were forked during the first scan.
         for _ in 0..if moves.is_empty() { 0 } else { 2 } {
             let processes = tree::processes();
@@ -94,10 +98,14 @@ pub(super) fn run_mover(keeper: &Arc<Keeper>) {
     }
 }
 
-/// Re-pins a process's threads from `before` to `wanted`. Skips threads that have set their own affinity.
+/// Re-pins a process's threads from `before` to `wanted`. Skips threads that have set their own
+/// affinity.
 fn move_threads(process: u32, before: &CpuSet, wanted: &CpuSet) {
-    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    for thread in threads.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)) {
+    let threads =
+        std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    for thread in
+        threads.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+    {
         if sched_getaffinity(Some(thread)).is_ok_and(|cores| cores == *before) {
             // Ignore errors: the thread may have ended.
             let _ = sched_setaffinity(Some(thread), wanted);

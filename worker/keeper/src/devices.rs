@@ -1,4 +1,5 @@
-//! A filter that refuses some character devices to the processes of a control group. In cgroup v2 this takes a BPF program.
+//! A filter that refuses some character devices to the processes of a control group. In cgroup v2
+//! this takes a BPF program.
 
 #![allow(unsafe_code)]
 
@@ -44,11 +45,12 @@ struct Attach {
     flags: u32,
 }
 
-/// Builds the BPF filter. Register 1 points to three words: device type and access, major number, minor number. Returning 1 in register 0
-/// allows the access.
+/// Builds the BPF filter. Register 1 points to three words: device type and access, major number,
+/// minor number. Returning 1 in register 0 allows the access.
 fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
     let with = |code, (to, from): (u8, u8), offset, value| {
-        let registers = if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
+        let registers =
+            if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
         Instruction { code, registers, offset, value }
     };
     let load = |to, offset| with(LOAD_WORD, (to, 1), offset, 0);
@@ -72,19 +74,22 @@ pub fn deny(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> io::Result<()> {
         instructions: instructions.as_ptr() as u64,
         licence: c"Apache-2.0".as_ptr() as u64,
     };
-    // SAFETY: each structure is the start of `bpf_attr` for its command, and what it points to outlives the call. The first call returns a
-    // new descriptor.
+    // SAFETY: each structure is the start of `bpf_attr` for its command, and what it points to
+    // outlives the call. The first call returns a new descriptor.
     unsafe {
         let program = OwnedFd::from_raw_fd(bpf(PROG_LOAD, &load)?);
         let group = group.as_raw_fd();
         let program = program.as_raw_fd();
-        bpf(PROG_ATTACH, &Attach { group, program, kind: ATTACH_CGROUP_DEVICE, flags: ALLOW_MULTI }).map(drop)
+        bpf(PROG_ATTACH, &Attach { group, program, kind: ATTACH_CGROUP_DEVICE, flags: ALLOW_MULTI })
+            .map(drop)
     }
 }
 
 unsafe fn bpf<T>(command: libc::c_long, attributes: &T) -> io::Result<i32> {
     // SAFETY: the caller passes the structure of this command.
-    match unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>()) } {
+    match unsafe {
+        libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attributes), size_of::<T>())
+    } {
         -1 => Err(io::Error::last_os_error()),
         result => result.try_into().map_err(io::Error::other),
     }

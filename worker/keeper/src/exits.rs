@@ -1,4 +1,5 @@
-//! Reaps the keeper's children, and keeps the exits of attempts on disk until the worker acknowledges them.
+//! Reaps the keeper's children, and keeps the exits of attempts on disk until the worker
+//! acknowledges them.
 
 use super::spawn::ProcessHandles;
 use super::table::{Ending, MainEnd, Reaped};
@@ -9,7 +10,8 @@ use rustix::process::{WaitId, WaitIdOptions, waitid};
 
 /// The grace period for processes that remain after an attempt's main process has exited.
 pub const LEFTOVER_GRACE_MS: u64 = 5_000;
-/// The exit journal is compacted once it reaches this size and has doubled since the last compaction.
+/// The exit journal is compacted once it reaches this size and has doubled since the last
+/// compaction.
 const RECORDS_KEPT_BYTES: u64 = 64 * 1024;
 /// `__WNOTHREAD`: wait only for children of the calling thread.
 const WAIT_NO_THREAD: u32 = 0x2000_0000;
@@ -67,7 +69,8 @@ impl Keeper {
     /// Handles the exit of the main process of attempt `key`.
     pub(super) fn main_ended(&self, state: &mut State, key: &str, orphans: bool, now_ms: u64) {
         let orphans = orphans || state.table.entries.get(key).is_some_and(|entry| entry.has_guests);
-        let ends_all = state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
+        let ends_all =
+            state.table.entries.get(key).is_some_and(|e| !e.leave_children || e.ending.is_some());
 
         if orphans && !ends_all {
             if let Some(exit) = state.table.linger(key, now_ms) {
@@ -83,7 +86,8 @@ impl Keeper {
         }
     }
 
-    /// Called when no process of `key` is left. Runs the attempt's clean-up command, if needed, then records and reports the exit.
+    /// Called when no process of `key` is left. Runs the attempt's clean-up command, if needed,
+    /// then records and reports the exit.
     pub(super) fn finish(&self, state: &mut State, key: &str, survivors: u32, now_ms: u64) {
         if survivors == 0
             && let Some(clean_up) = state.table.begin_clean_up(key)
@@ -103,8 +107,8 @@ impl Keeper {
     }
 
     pub(super) fn record(&self, state: &mut State, exit: &Exit) {
-        // Report the exit even if a full disk prevents recording it. The exit is lost only if both keeper and worker die before the disk
-        // has space again.
+        // Report the exit even if a full disk prevents recording it. The exit is lost only if both
+        // keeper and worker die before the disk has space again.
         if let Err(error) = state.records.append(std::slice::from_ref(exit)) {
             if state.unrecorded.is_empty() {
                 say(&format!("exit of `{}` not recorded, tried again: {error}", exit.key));
@@ -139,7 +143,8 @@ impl Keeper {
         }
     }
 
-    /// Rewrites the journal with only the unacknowledged exits. There are always some while tasks upload their output.
+    /// Rewrites the journal with only the unacknowledged exits. There are always some while tasks
+    /// upload their output.
     fn compact(&self, state: &mut State) {
         let held: Vec<Exit> = state.table.exited.values().map(|(exit, _)| exit.clone()).collect();
         state.unrecorded.clear();
@@ -161,10 +166,12 @@ fn exit_code(status: i32) -> i32 {
     }
 }
 
-/// Reaps dead re-parented processes, and returns whether any are still alive. Call it only on the main thread.
+/// Reaps dead re-parented processes, and returns whether any are still alive. Call it only on the
+/// main thread.
 fn orphans_live() -> bool {
-    let options =
-        WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::from_bits_retain(WAIT_NO_THREAD);
+    let options = WaitIdOptions::EXITED
+        | WaitIdOptions::NOHANG
+        | WaitIdOptions::from_bits_retain(WAIT_NO_THREAD);
     loop {
         match waitid(WaitId::All, options) {
             Ok(Some(_)) | Err(Errno::INTR) => {}

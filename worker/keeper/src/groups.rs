@@ -1,11 +1,12 @@
 //! A control group for each attempt that runs as a user of its own.
 //!
-//! An attempt's processes start in its group and cannot leave it, whatever they do to their environment or session. So the group is the
-//! most reliable way to find a process's attempt. Attempts that run as the keeper's user get no group, because they could leave it; `tree`
+//! An attempt's processes start in its group and cannot leave it, whatever they do to their
+//! environment or session. So the group is the most reliable way to find a process's attempt.
+//! Attempts that run as the keeper's user get no group, because they could leave it; `tree`
 //! identifies their processes by other means.
 //!
-//! If the cgroup controllers are available, a group also limits its attempt's memory, cores and number of processes. A device filter needs
-//! no controller.
+//! If the cgroup controllers are available, a group also limits its attempt's memory, cores and
+//! number of processes. A device filter needs no controller.
 //!
 //! ```text
 //! <control group of the keeper>/lote-<keeper's id>/<number>
@@ -24,7 +25,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of idle groups kept for reuse, because creating a group takes longer than starting a process.
+/// The number of idle groups kept for reuse, because creating a group takes longer than starting a
+/// process.
 const FREE_MAX: usize = 64;
 /// The controllers that enforce limits, as `cgroup.subtree_control` takes them.
 pub const CONTROLLERS: &str = "+cpuset +memory +pids";
@@ -51,8 +53,8 @@ struct Group {
     directory: Arc<File>,
     /// The cores that the group may use; empty means all cores.
     cores: Vec<u32>,
-    /// Whether a later attempt may reuse the group. False for a group with a memory limit or a device filter: files that an attempt leaves
-    /// in memory would count against the next attempt.
+    /// Whether a later attempt may reuse the group. False for a group with a memory limit or a
+    /// device filter: files that an attempt leaves in memory would count against the next attempt.
     is_reusable: bool,
 }
 
@@ -65,8 +67,9 @@ struct Uses {
 }
 
 impl Groups {
-    /// Sets up this keeper's control groups, and kills the processes that an earlier keeper with this id left in its groups. The file
-    /// `record` stores the groups' path. `None`: this machine has no control groups.
+    /// Sets up this keeper's control groups, and kills the processes that an earlier keeper with
+    /// this id left in its groups. The file `record` stores the groups' path. `None`: this machine
+    /// has no control groups.
     pub fn open(id: &str, record: &Path) -> Option<Groups> {
         let own = group_of("self")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -75,10 +78,12 @@ impl Groups {
         let directory = above.join(&name);
         let earlier = fs::read_to_string(record).ok().and_then(|group| place(&mounts, &group));
         for folder in earlier.map(|above| above.join(&name)).iter().chain([&directory]) {
-            let left = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+            let left =
+                fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
             left.filter(|path| path.is_dir()).for_each(|group| clear(&group));
         }
-        // Ignore a full disk: the next keeper can also identify the processes without their control groups.
+        // Ignore a full disk: the next keeper can also identify the processes without their control
+        // groups.
         let _ = fs::write(record, &own);
         let is_root = rustix::process::geteuid().is_root();
         let mut groups = Groups {
@@ -115,17 +120,24 @@ impl Groups {
             fs::write(path.join("pids.max"), self.processes_max.to_string())?;
             fs::write(path.join("cpuset.cpus"), cores::list(&self.all_cores))?;
         }
-        Ok(Group { number, directory: Arc::new(File::open(path)?), cores: Vec::new(), is_reusable: true })
+        Ok(Group {
+            number,
+            directory: Arc::new(File::open(path)?),
+            cores: Vec::new(),
+            is_reusable: true,
+        })
     }
 
-    /// Returns the control group for an attempt's first process. `None` if creating the group failed but the attempt has no limits anyway.
+    /// Returns the control group for an attempt's first process. `None` if creating the group
+    /// failed but the attempt has no limits anyway.
     pub fn take(&self, spec: &ProcessSpec) -> io::Result<Option<Arc<File>>> {
         let ProcessSpec { key, denied_devices: denied, .. } = spec;
         let memory_mib = spec.memory_mib.filter(|_| self.support.has_controllers);
         let is_reusable = memory_mib.is_none() && denied.is_empty();
 
         let mut uses = self.uses.lock();
-        // Reuse only a group that still exists: systemd removes empty groups when it restarts the keeper's service.
+        // Reuse only a group that still exists: systemd removes empty groups when it restarts the
+        // keeper's service.
         let is_there = |group: &Group| self.path(group.number).exists();
         let free = std::iter::from_fn(|| uses.free.pop_if(|_| is_reusable)).find(is_there);
         let group = free.map(Ok).unwrap_or_else(|| {
@@ -145,7 +157,8 @@ impl Groups {
 
         if let Some(mib) = memory_mib {
             fs::write(path.join("memory.max"), format!("{mib}M"))?;
-            // Forbid swap, or the attempt would swap instead of ending. The file needs swap accounting in the kernel.
+            // Forbid swap, or the attempt would swap instead of ending. The file needs swap
+            // accounting in the kernel.
             if let Err(error) = fs::write(path.join("memory.swap.max"), "0") {
                 static WARNED: std::sync::Once = std::sync::Once::new();
                 WARNED.call_once(
@@ -168,10 +181,16 @@ impl Groups {
         Ok(())
     }
 
-    /// Moves a running attempt to other cores. Returns false if no control group restricts its cores.
+    /// Moves a running attempt to other cores. Returns false if no control group restricts its
+    /// cores.
     pub fn move_to(&self, key: &str, cores: &[u32]) -> bool {
         self.support.has_controllers
-            && self.uses.lock().by_key.get_mut(key).is_some_and(|group| self.set_cores(group, cores).is_ok())
+            && self
+                .uses
+                .lock()
+                .by_key
+                .get_mut(key)
+                .is_some_and(|group| self.set_cores(group, cores).is_ok())
     }
 
     /// Reads a file of the attempt's control group, unless the group is reused across attempts.
@@ -181,7 +200,8 @@ impl Groups {
         fs::read_to_string(self.path(number).join(file)).ok()
     }
 
-    /// Whether the kernel has killed a process for the attempt's own limit, and not because the machine ran out of memory.
+    /// Whether the kernel has killed a process for the attempt's own limit, and not because the
+    /// machine ran out of memory.
     pub fn is_over_memory(&self, key: &str) -> Option<bool> {
         let events = self.read(key, "memory.events")?;
         Some(counter(&events, "oom")? > 0 && counter(&events, "oom_kill")? > 0)
@@ -193,7 +213,8 @@ impl Groups {
         Some((counter(&all, "anon")? + counter(&all, "shmem")?).div_ceil(1 << 20))
     }
 
-    /// Releases the group of an attempt that has ended. `is_empty`: no process of the attempt is left.
+    /// Releases the group of an attempt that has ended. `is_empty`: no process of the attempt is
+    /// left.
     pub fn give_back(&self, key: &str, is_empty: bool) {
         let mut uses = self.uses.lock();
         let Some(group) = uses.by_key.remove(key) else { return };
@@ -221,8 +242,8 @@ impl Groups {
     }
 }
 
-/// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in `own` itself, unless `own` is the root
-/// group.
+/// Lets the subgroups of `own` have controllers. The kernel refuses that while a process is in
+/// `own` itself, unless `own` is the root group.
 fn take_controllers(own: &Path) -> io::Result<()> {
     if fs::read_to_string(own.join("cgroup.procs"))?.lines().count() == 1
         && own.extension().is_none_or(|kind| kind != "service")
@@ -234,7 +255,9 @@ fn take_controllers(own: &Path) -> io::Result<()> {
 }
 
 fn processes_max() -> u64 {
-    let read = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u64>().ok();
+    let read = |name| {
+        fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?.trim().parse::<u64>().ok()
+    };
     ["pid_max", "threads-max"].into_iter().filter_map(read).min().unwrap_or(32_768) / PROCESS_SHARE
 }
 
@@ -284,10 +307,11 @@ mod tests {
 
     #[test]
     fn groups_are_found_where_they_are_mounted() {
-        let mounts = "30 23 0:26 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
-                      31 23 0:27 / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw\n";
-        let found =
-            |mounts: &str, group| place(mounts, group).map(|path| path.to_string_lossy().into_owned());
+        let mounts = "30 23 0:26 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n31 23 0:27 \
+                      / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw\n";
+        let found = |mounts: &str, group| {
+            place(mounts, group).map(|path| path.to_string_lossy().into_owned())
+        };
         assert_eq!(found(mounts, "/").as_deref(), Some("/sys/fs/cgroup/unified/"));
         assert_eq!(found(mounts, "/a/b").as_deref(), Some("/sys/fs/cgroup/unified/a/b"));
         let part = mounts.replace("0:27 /", "0:27 /a");

@@ -1,7 +1,8 @@
-//! Starts an extra process (a guest) in a running attempt, with the attempt's user, limits, devices and mounts. Guests end with the
-//! attempt.
+//! Starts an extra process (a guest) in a running attempt, with the attempt's user, limits, devices
+//! and mounts. Guests end with the attempt.
 //!
-//! The worker connects to a socket and names the attempt. After the keeper's answer the connection is the guest's standard input.
+//! The worker connects to a socket and names the attempt. After the keeper's answer the connection
+//! is the guest's standard input.
 
 use super::process::ProcessSpec;
 use super::sockets::socket_path;
@@ -43,8 +44,8 @@ impl GuestTemplate {
     }
 }
 
-/// Asks the keeper in `directory` to start an extra process (guest) in an attempt, and returns the connection to the guest. Blocking; the
-/// error is a user message.
+/// Asks the keeper in `directory` to start an extra process (guest) in an attempt, and returns the
+/// connection to the guest. Blocking; the error is a user message.
 pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
     let exchange = || {
         let (path, _open) = socket_path(directory, SOCKET)?;
@@ -56,7 +57,8 @@ pub fn ask(directory: &Path, key: &str) -> Result<UnixStream, String> {
     };
     match exchange() {
         Ok((stream, Some(mut refusals))) => refusals.pop().map_or(Ok(stream), Err),
-        _ => Err("the keeper of the job's machine is of an earlier release, or does not answer".to_owned()),
+        _ => Err("the keeper of the job's machine is of an earlier release, or does not answer"
+            .to_owned()),
     }
 }
 
@@ -85,12 +87,16 @@ fn start(keeper: &Keeper, key: &str, stream: &UnixStream) -> Result<(), String> 
     let GuestTemplate { main, handles } = &*admit()?;
     let guest = main.guest_process().ok_or(NO_GUESTS)?;
 
-    let input =
-        stream.set_read_timeout(None).and_then(|()| stream.try_clone()).map_err(|error| error.to_string())?;
+    let input = stream
+        .set_read_timeout(None)
+        .and_then(|()| stream.try_clone())
+        .map_err(|error| error.to_string())?;
     let input = File::from(OwnedFd::from(input));
-    let process = spawn::spawn(&guest, handles, &keeper.marker(key), &input).map_err(|(_, why)| why)?;
+    let process =
+        spawn::spawn(&guest, handles, &keeper.marker(key), &input).map_err(|(_, why)| why)?;
     priorities::run_session_behind(process);
 
-    // If the attempt has already ended, the worker closes the connection and the guest exits without running anything.
+    // If the attempt has already ended, the worker closes the connection and the guest exits
+    // without running anything.
     Ok(admit().map(drop)?)
 }

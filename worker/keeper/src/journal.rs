@@ -1,5 +1,6 @@
-//! A small append-only file of records, each with length, checksum and bincode body. Each batch takes one `write` and no fsync: the file
-//! need only survive a process crash, because a machine crash loses the tasks anyway.
+//! A small append-only file of records, each with length, checksum and bincode body. Each batch
+//! takes one `write` and no fsync: the file need only survive a process crash, because a machine
+//! crash loses the tasks anyway.
 //!
 //! Reading ends at the first torn or damaged record, and the file is cut there.
 
@@ -27,8 +28,10 @@ pub struct Journal<T> {
 impl<T: Serialize + DeserializeOwned> Journal<T> {
     /// Opens or makes the file and returns the records in it.
     pub fn open(path: &Path) -> io::Result<(Journal<T>, Vec<T>)> {
-        let mut file = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
-        // Make the file private: it holds secrets of tasks, and an older build may have left it readable for others.
+        let mut file =
+            OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)?;
+        // Make the file private: it holds secrets of tasks, and an older build may have left it
+        // readable for others.
         file.set_permissions(PermissionsExt::from_mode(0o600))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
@@ -42,14 +45,17 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         let mut frames = Vec::new();
         for record in records {
             let body = codec::encode(VERSION, record).map_err(io::Error::other)?;
-            frames.extend_from_slice(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes());
+            frames.extend_from_slice(
+                &u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes(),
+            );
             frames.extend_from_slice(&check(&body));
             frames.extend_from_slice(&body);
         }
         if self.torn {
             self.file.set_len(self.length)?;
         }
-        // Mark the file as torn until the write succeeds: a partial write on a full disk would hide all later records.
+        // Mark the file as torn until the write succeeds: a partial write on a full disk would hide
+        // all later records.
         self.torn = true;
         if let Err(error) = self.file.write_all(&frames) {
             self.torn = self.file.set_len(self.length).is_err();
@@ -60,7 +66,8 @@ impl<T: Serialize + DeserializeOwned> Journal<T> {
         Ok(())
     }
 
-    /// Replaces the content with these records. A crash or an error in between leaves the journal empty.
+    /// Replaces the content with these records. A crash or an error in between leaves the journal
+    /// empty.
     pub fn keep(&mut self, records: &[T]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.length = 0;

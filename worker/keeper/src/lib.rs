@@ -1,4 +1,5 @@
-//! The keeper: the small process that owns task processes, so that they survive a crash, pause or upgrade of the worker.
+//! The keeper: the small process that owns task processes, so that they survive a crash, pause or
+//! upgrade of the worker.
 //!
 //! ```text
 //!  worker ──Unix socket── connection threads ─┐        ┌─ spawner threads
@@ -7,18 +8,22 @@
 //!                                             └─────────┴─ warden: deadline, endings, idle exit
 //! ```
 //!
-//! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the deadline of the host's lease.
-//!   At the deadline that the worker last sent, all attempts that may not outlive the lease are killed, whatever the worker does.
-//! * **Survives** the worker: a new connection asks for the list and finds running attempts and unacknowledged
-//!   exits, each with the context its worker left. If the keeper itself dies, its processes are killed by the next
-//!   keeper of the directory (it knows them by `mains` and by the marker variable); exits are still on disk; the boot id
-//!   changes, which tells the leader that attempts were lost.
-//! * **Ends** when told, when its directory is gone, when the machine shuts down (`shutdown`), or when it has nothing to keep and no
-//!   worker has been connected for the length of a lease.
+//! * **Owns** every process of every attempt of its host, their exits (a `Journal` on disk) and the
+//!   deadline of the host's lease. At the deadline that the worker last sent, all attempts that may
+//!   not outlive the lease are killed, whatever the worker does.
+//! * **Survives** the worker: a new connection asks for the list and finds running attempts and
+//!   unacknowledged exits, each with the context its worker left. If the keeper itself dies, its
+//!   processes are killed by the next keeper of the directory (it knows them by `mains` and by the
+//!   marker variable); exits are still on disk; the boot id changes, which tells the leader that
+//!   attempts were lost.
+//! * **Ends** when told, when its directory is gone, when the machine shuts down (`shutdown`), or
+//!   when it has nothing to keep and no worker has been connected for the length of a lease.
 //!
-//! Cost per short task: one request and one event (both batched), two opens, one `posix_spawn`, two waits and one write. The second wait
-//! cheaply rules out leftover processes. Re-parented processes become children of the *main thread*, while main processes are children of
-//! the spawner threads, so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc` searched.
+//! Cost per short task: one request and one event (both batched), two opens, one `posix_spawn`, two
+//! waits and one write. The second wait cheaply rules out leftover processes. Re-parented processes
+//! become children of the *main thread*, while main processes are children of the spawner threads,
+//! so one `waitid(__WNOTHREAD)` on the main thread detects leftovers. Only then is `/proc`
+//! searched.
 
 pub mod client;
 mod connection;
@@ -83,8 +88,8 @@ pub mod start {
     pub use crate::versions::forms::{Confinement, StartOptions as Options};
 }
 
-/// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that lost a thread to such a panic would hold
-/// ended attempts for ever.
+/// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that
+/// lost a thread to such a panic would hold ended attempts for ever.
 fn say(line: &str) {
     let _ = writeln!(io::stderr(), "lote keeper: {line}");
 }
@@ -100,7 +105,8 @@ struct State {
     mains: Mains,
     spawns: VecDeque<(Box<ProcessSpec>, ProcessHandles)>,
     spawners: spawners::Spawners,
-    /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as it may hold unread output.
+    /// The master ends of the attempts' terminals. Each is kept until the exit is acknowledged, as
+    /// it may hold unread output.
     terminals: BTreeMap<String, Arc<OwnedFd>>,
     /// The current connection, kept so that a newer connection can close it.
     stream: Option<UnixStream>,
@@ -164,10 +170,15 @@ impl Keeper {
     }
 
     /// Assigns each of `processes` to the attempt in `owners` that it belongs to.
-    fn members(&self, processes: &BTreeMap<u32, tree::Process>, owners: &[tree::Owner]) -> tree::Members {
+    fn members(
+        &self,
+        processes: &BTreeMap<u32, tree::Process>,
+        owners: &[tree::Owner],
+    ) -> tree::Members {
         let prefix = format!("{}/", self.id);
         let marked = |id| tree::marker(id)?.strip_prefix(&prefix).map(str::to_owned);
-        let marker = |id| self.groups.as_ref().and_then(|groups| groups.key_of(id)).or_else(|| marked(id));
+        let marker =
+            |id| self.groups.as_ref().and_then(|groups| groups.key_of(id)).or_else(|| marked(id));
         tree::attribute(std::process::id(), processes, owners, marker)
     }
 }

@@ -1,10 +1,11 @@
 //! Records the main processes of attempts on disk.
 //!
-//! If this keeper dies, the next keeper uses the file to kill them. The marker in their environment is not reliable: `env -i` clears it,
-//! and some programs write over it. Nothing is synced, as no process outlives the machine.
+//! If this keeper dies, the next keeper uses the file to kill them. The marker in their environment
+//! is not reliable: `env -i` clears it, and some programs write over it. Nothing is synced, as no
+//! process outlives the machine.
 //!
-//! The first line holds the machine's boot id, and each further line a process. Lines have a fixed length. The line of an ended process
-//! matches no process until it is reused.
+//! The first line holds the machine's boot id, and each further line a process. Lines have a fixed
+//! length. The line of an ended process matches no process until it is reused.
 
 use super::tree::{Process, TICK_MS};
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Measures the resource usage of running attempts. The worker asks on a separate socket, one request per connection.
+//! Measures the resource usage of running attempts. The worker asks on a separate socket, one
+//! request per connection.
 
 use super::sockets::socket_path;
 use super::{Keeper, meter, priorities, sys, tree, warden, wire};
@@ -17,7 +18,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The number of requests that are served concurrently.
 pub(super) const THREADS: usize = 2;
 
-/// The keeper's reply with the measured usage. As with the messages in [`wire`], its format must never change.
+/// The keeper's reply with the measured usage. As with the messages in [`wire`], its format must
+/// never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
     pub cpu_percent: u32,
@@ -26,7 +28,8 @@ pub struct Measured {
     pub peak_kib: u64,
 }
 
-/// Asks the keeper in `directory` for the total resource usage of these attempts. Blocking; the error is a message for the user.
+/// Asks the keeper in `directory` for the total resource usage of these attempts. Blocking; the
+/// error is a message for the user.
 pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
     let exchange = || {
         let (path, _open) = socket_path(directory, SOCKET)?;
@@ -35,8 +38,9 @@ pub fn ask(directory: &Path, keys: &[String]) -> Result<Measured, String> {
         wire::write_frame(&mut stream, keys)?;
         wire::read_frame::<Measured>(&mut stream)
     };
-    let answer = exchange()
-        .map_err(|error| format!("its keeper is of an earlier release, or does not answer: {error}"))?;
+    let answer = exchange().map_err(|error| {
+        format!("its keeper is of an earlier release, or does not answer: {error}")
+    })?;
     answer.into_iter().flatten().next().ok_or_else(|| "none of its processes runs now".to_owned())
 }
 
@@ -53,15 +57,18 @@ pub(super) fn serve(keeper: &Arc<Keeper>, listener: &UnixListener) {
 
 fn measure(keeper: &Keeper, keys: &[String]) -> Option<Measured> {
     let sample = || {
-        let processes = Some(processes_of(keeper, keys)).filter(|processes| !processes.is_empty())?;
+        let processes =
+            Some(processes_of(keeper, keys)).filter(|processes| !processes.is_empty())?;
         let cpu_ms: u64 = processes.iter().filter_map(|process| tree::cpu_ms(*process)).sum();
         Some((processes, cpu_ms, sys::boottime_ms()))
     };
     let (_, cpu_before_ms, before_ms) = sample()?;
     thread::sleep(WINDOW);
     let (processes, cpu_ms, now_ms) = sample()?;
-    let cpu_percent = (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
-    let of_groups: Option<u64> = keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
+    let cpu_percent =
+        (cpu_ms.saturating_sub(cpu_before_ms) * 100).checked_div(now_ms - before_ms)?;
+    let of_groups: Option<u64> =
+        keys.iter().map(|key| keeper.groups.as_ref()?.memory_mib(key)).sum();
     let memory_mib = of_groups.unwrap_or_else(|| meter::taken_mib(&processes));
     let peak_kib = processes.iter().map(|process| meter::status_kib(*process, &["VmHWM"])).max()?;
     Some(Measured { cpu_percent: cpu_percent.try_into().ok()?, memory_mib, cpu_ms, peak_kib })
@@ -73,17 +80,20 @@ fn processes_of(keeper: &Keeper, keys: &[String]) -> Vec<u32> {
         let table = &keeper.lock().table;
         (
             warden::owners(table),
-            keys.iter().any(|key| table.entries.get(key).is_some_and(|entry| entry.clean_up.is_some())),
+            keys.iter()
+                .any(|key| table.entries.get(key).is_some_and(|entry| entry.clean_up.is_some())),
         )
     };
     let members = keeper.members(&all, &owners).by_key;
     let mut found: BTreeSet<u32> =
         keys.iter().filter_map(|key| members.get(key)).flatten().map(|(id, _)| *id).collect();
-    // Find a container's processes by their marker variable: under docker they descend from its daemon, not from the keeper.
+    // Find a container's processes by their marker variable: under docker they descend from its
+    // daemon, not from the keeper.
     if has_container {
         let markers: Vec<String> = keys.iter().map(|key| format!("{}/{key}", keeper.id)).collect();
         found.extend(
-            all.keys().filter(|id| tree::marker(**id).is_some_and(|marker| markers.contains(&marker))),
+            all.keys()
+                .filter(|id| tree::marker(**id).is_some_and(|marker| markers.contains(&marker))),
         );
     }
     found.into_iter().collect()

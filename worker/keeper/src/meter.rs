@@ -1,12 +1,14 @@
 //! Ends attempts that exceed their memory limit.
 //!
-//! Where an attempt's control group has the limit, the kernel kills a process, and the meter only ends the rest. Elsewhere the meter
-//! polls the processes. It counts only memory that the kernel cannot reclaim, so mapped files do not count. Each process is
-//! charged its proportional share of shared memory (PSS).
+//! Where an attempt's control group has the limit, the kernel kills a process, and the meter only
+//! ends the rest. Elsewhere the meter polls the processes. It counts only memory that the kernel
+//! cannot reclaim, so mapped files do not count. Each process is charged its proportional share of
+//! shared memory (PSS).
 //!
-//! Reading a process's resident size is fast. To compute PSS, the kernel walks all of the process's memory, which takes about 30 ms per
-//! gigabyte. So the meter measures PSS ("weighs") only for attempts that could be over their limit, each on its own thread. The longer a
-//! measurement takes, the less often it is repeated.
+//! Reading a process's resident size is fast. To compute PSS, the kernel walks all of the process's
+//! memory, which takes about 30 ms per gigabyte. So the meter measures PSS ("weighs") only for
+//! attempts that could be over their limit, each on its own thread. The longer a measurement takes,
+//! the less often it is repeated.
 
 use super::table::Entry;
 use super::wire::Cause;
@@ -19,7 +21,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-/// Assumed allocation rate. The closer an attempt is to its limit, the sooner the meter checks it again.
+/// Assumed allocation rate. The closer an attempt is to its limit, the sooner the meter checks it
+/// again.
 const FILLS_MIB_PER_MS: u64 = 4;
 const PAUSE_MS: RangeInclusive<u64> = 20..=500;
 const KERNEL_PAUSE: Duration = Duration::from_millis(200);
@@ -41,7 +44,8 @@ impl Default for Weighing {
 }
 
 impl Weighing {
-    /// Returns the time until the next measurement. 0: measure now; the state becomes `UnderWay`. `None`: a measurement is running.
+    /// Returns the time until the next measurement. 0: measure now; the state becomes `UnderWay`.
+    /// `None`: a measurement is running.
     fn wait_ms(&mut self, now_ms: u64) -> Option<u64> {
         let Weighing::Again(again_ms) = *self else { return None };
         let wait = again_ms.saturating_sub(now_ms);
@@ -61,9 +65,11 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             let mut state = keeper.lock();
             keeper.end_over_memory(&mut state);
             loop {
-                let watched = state.table.entries.iter().filter(|(_, entry)| entry.ending.is_none());
-                let limited: Vec<_> =
-                    watched.filter_map(|(key, entry)| Some((key.clone(), entry.memory_mib?))).collect();
+                let watched =
+                    state.table.entries.iter().filter(|(_, entry)| entry.ending.is_none());
+                let limited: Vec<_> = watched
+                    .filter_map(|(key, entry)| Some((key.clone(), entry.memory_mib?)))
+                    .collect();
                 if !limited.is_empty() {
                     break limited;
                 }
@@ -101,12 +107,13 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
 }
 
 impl Keeper {
-    /// Ends the attempt if the kernel has killed a process for exceeding the attempt's memory limit. Returns whether the kernel enforces
-    /// that limit.
+    /// Ends the attempt if the kernel has killed a process for exceeding the attempt's memory
+    /// limit. Returns whether the kernel enforces that limit.
     pub(super) fn ask_kernel_about_memory(&self, state: &mut State, key: &str) -> bool {
         let Some(entry) = state.table.entries.get_mut(key) else { return false };
         let Some(limit_mib) = entry.memory_mib else { return false };
-        let Some(is_over) = self.groups.as_ref().and_then(|groups| groups.is_over_memory(key)) else {
+        let Some(is_over) = self.groups.as_ref().and_then(|groups| groups.is_over_memory(key))
+        else {
             return false;
         };
         if is_over && entry.ending.as_ref().is_none_or(|ending| ending.cause == Cause::Itself) {
@@ -133,7 +140,8 @@ impl Keeper {
 fn note_excess(entry: &mut Entry, excess: OverMemory) {
     let OverMemory { used_mib, limit_mib } = excess;
     entry.over_memory.get_or_insert((sys::boottime_ms(), Cause::Memory { used_mib, limit_mib }));
-    // `create_new` avoids following a symlink that the task made. Ignore errors: `srun` then merely cannot report the reason.
+    // `create_new` avoids following a symlink that the task made. Ignore errors: `srun` then merely
+    // cannot report the reason.
     if let Some(Ok(mark)) = entry.memory_mark.take().map(std::fs::File::create_new) {
         let _ = serde_json::to_writer(mark, &excess);
     }
@@ -176,12 +184,14 @@ fn weigh(
     }
 }
 
-/// Returns the pause before the next check of an attempt that is `left_mib` below its limit, after a measurement that took `took_ms`.
+/// Returns the pause before the next check of an attempt that is `left_mib` below its limit, after
+/// a measurement that took `took_ms`.
 fn pause_ms(left_mib: u64, took_ms: u64) -> u64 {
     (left_mib / FILLS_MIB_PER_MS).clamp(*PAUSE_MS.start(), *PAUSE_MS.end()).max(took_ms * REST)
 }
 
-/// Returns an upper bound on the processes' total memory use: shared memory counts in full for each process.
+/// Returns an upper bound on the processes' total memory use: shared memory counts in full for each
+/// process.
 fn most_mib(processes: &[u32]) -> u64 {
     in_mib(processes.iter().map(|process| all_kib(*process)))
 }
@@ -191,7 +201,8 @@ pub(super) fn taken_mib(processes: &[u32]) -> u64 {
     in_mib(processes.iter().map(|process| {
         let told = tree::read_closed(*process, "smaps_rollup").ok();
         let part = told.and_then(|text| sum_kib(&text, &["Pss_Anon", "Pss_Shmem", "SwapPss"]));
-        // Fall back to the upper bound: kernels before 5.4 lack these fields, and some programs deny access to the file.
+        // Fall back to the upper bound: kernels before 5.4 lack these fields, and some programs
+        // deny access to the file.
         part.unwrap_or_else(|| all_kib(*process))
     }))
 }
@@ -215,7 +226,8 @@ fn sum_kib(text: &[u8], fields: &[&str]) -> Option<u64> {
     let text = String::from_utf8_lossy(text);
     let lines = text.lines().filter_map(|line| line.split_once(':'));
     let wanted = lines.filter(|(name, _)| fields.contains(name));
-    let found = wanted.filter_map(|(_, value)| value.split_whitespace().next()?.parse::<u64>().ok());
+    let found =
+        wanted.filter_map(|(_, value)| value.split_whitespace().next()?.parse::<u64>().ok());
     found.reduce(u64::saturating_add)
 }
 

@@ -1,8 +1,10 @@
-//! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts (its module `folders`).
+//! Makes the mount namespace in which an attempt sees its snapshot. The worker plans the mounts
+//! (its module `folders`).
 //!
-//! Root mounts on a short-lived thread, because a fork takes as long as a short task. Any other keeper needs a user namespace, which a
-//! multi-threaded process cannot create. There a forked child mounts, and the keeper opens the child's namespaces. The child must not
-//! allocate or lock, so every string is prepared beforehand.
+//! Root mounts on a short-lived thread, because a fork takes as long as a short task. Any other
+//! keeper needs a user namespace, which a multi-threaded process cannot create. There a forked
+//! child mounts, and the keeper opens the child's namespaces. The child must not allocate or lock,
+//! so every string is prepared beforehand.
 
 #![allow(unsafe_code)]
 
@@ -45,7 +47,8 @@ pub struct NamespacePlan {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountStep {
-    /// A bind mount. With `is_optional` a missing source is ignored, as it may have been deleted since the plan was made.
+    /// A bind mount. With `is_optional` a missing source is ignored, as it may have been deleted
+    /// since the plan was made.
     Bind { source: CString, target: CString, is_optional: bool },
     /// Makes a folder read-only, but not the mounts below it.
     ReadOnly(CString),
@@ -86,20 +89,25 @@ pub(crate) fn unshare(kinds: libc::c_int) -> Result<()> {
     check(unsafe { libc::unshare(kinds) }.into())
 }
 
-/// Moves the calling process into new user and mount namespaces. `maps` are the files to write there, each with its text.
+/// Moves the calling process into new user and mount namespaces. `maps` are the files to write
+/// there, each with its text.
 fn enter_user_namespace(maps: &[(&CStr, String)]) -> Result<()> {
     // Make the process dumpable, or the files in `/proc/self` would belong to root.
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
     unshare(libc::CLONE_NEWNS | libc::CLONE_NEWUSER)?;
 
     for (path, text) in maps {
-        rustix::io::write(rustix::fs::open(*path, OFlags::WRONLY, Mode::empty())?, text.as_bytes())?;
+        rustix::io::write(
+            rustix::fs::open(*path, OFlags::WRONLY, Mode::empty())?,
+            text.as_bytes(),
+        )?;
     }
     Ok(())
 }
 
 impl NamespacePlan {
-    /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user with its supplementary groups.
+    /// Performs the mounts in a new namespace, derived from `within`. `user` is the attempt's user
+    /// with its supplementary groups.
     pub fn carry_out(
         &self,
         within: Option<&Namespaces>,
@@ -124,7 +132,8 @@ impl NamespacePlan {
             .map_err(|_| io::Error::other("too many earlier mounts hang on this machine"))?;
         let plan = self.clone();
         let within = within.map(|within| within.mount.try_clone()).transpose()?;
-        let user = user.map(|(credentials, groups)| (credentials, [groups, &[credentials.also]].concat()));
+        let user =
+            user.map(|(credentials, groups)| (credentials, [groups, &[credentials.also]].concat()));
         let mount_all = move || {
             let _permit = permit;
             if let Some(within) = within {
@@ -140,7 +149,9 @@ impl NamespacePlan {
         };
 
         let (answer, answers) = sync_channel(1);
-        thread::Builder::new().name("mounter".into()).spawn(move || _ = answer.send(mount_all()))?;
+        thread::Builder::new()
+            .name("mounter".into())
+            .spawn(move || _ = answer.send(mount_all()))?;
         answers.recv_timeout(MOUNT_WITHIN).map_err(|_| io::Error::other(NO_ANSWER))?
     }
 
@@ -154,12 +165,13 @@ impl NamespacePlan {
         let (mut ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(MOUNT_WITHIN))?;
 
-        // SAFETY: the child makes only plain system calls on memory that was prepared before, and never returns.
+        // SAFETY: the child makes only plain system calls on memory that was prepared before, and
+        // never returns.
         let child = unsafe { libc::fork() };
         check(child.into())?;
         let Some(child) = Pid::from_raw(child) else {
-            // SAFETY: as above. The child must not hold the keeper's lock and sockets. The child exits at the latest when the keeper closes
-            // its end of their connection.
+            // SAFETY: as above. The child must not hold the keeper's lock and sockets. The child
+            // exits at the latest when the keeper closes its end of their connection.
             unsafe {
                 libc::dup2(theirs.as_raw_fd(), 0);
                 libc::close(ours.as_raw_fd());
@@ -183,8 +195,9 @@ impl NamespacePlan {
 
         let open = |kind: &str| File::open(format!("/proc/{}/ns/{kind}", child.as_raw_nonzero()));
         let made = match i32::from_ne_bytes(code) {
-            0 => open("mnt")
-                .and_then(|mount| Ok(Namespaces { mount, unmount: None, user: Some(open("user")?) })),
+            0 => open("mnt").and_then(|mount| {
+                Ok(Namespaces { mount, unmount: None, user: Some(open("user")?) })
+            }),
             errno => Err(io::Error::from_raw_os_error(errno)),
         };
         ours.shutdown(std::net::Shutdown::Both)?;
@@ -193,7 +206,8 @@ impl NamespacePlan {
         made
     }
 
-    /// The calling thread must be in a mount namespace of its own, and keeps the user's rights to files.
+    /// The calling thread must be in a mount namespace of its own, and keeps the user's rights to
+    /// files.
     fn mount(&self, user: Option<&(Credentials, Vec<u32>)>) -> Result<()> {
         mount::mount_change(c"/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
         rustix::process::chdir(&self.stage)?;
@@ -201,7 +215,8 @@ impl NamespacePlan {
             mount::mount(c"lote", target, c"overlay", HARMLESS, options.as_c_str())?;
         }
         if let Some((credentials, groups)) = user {
-            // SAFETY: plain system calls on numbers and a list of them. They take away root's rights to files, and leave the right to mount.
+            // SAFETY: plain system calls on numbers and a list of them. They take away root's
+            // rights to files, and leave the right to mount.
             unsafe {
                 check(libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()))?;
                 libc::setfsgid(credentials.group);
@@ -209,8 +224,10 @@ impl NamespacePlan {
             }
         }
         self.steps.iter().try_for_each(|step| match step {
-            MountStep::Bind { source, target, is_optional } => mount::mount_bind_recursive(source, target)
-                .or_else(|error| if *is_optional { Ok(()) } else { Err(error) }),
+            MountStep::Bind { source, target, is_optional } => {
+                mount::mount_bind_recursive(source, target)
+                    .or_else(|error| if *is_optional { Ok(()) } else { Err(error) })
+            }
             MountStep::ReadOnly(folder) => {
                 mount::mount_bind_recursive(folder, folder)?;
                 // Keep the mount's existing flags, because a user namespace may not clear them.

@@ -1,4 +1,5 @@
-//! Lowers the priority of tasks, so that the cluster's own processes and the machine's other users get CPU time and memory first.
+//! Lowers the priority of tasks, so that the cluster's own processes and the machine's other users
+//! get CPU time and memory first.
 //!
 //! Errors are ignored, since tasks still run without these settings.
 
@@ -7,7 +8,8 @@ use std::io::{self, Write};
 
 /// The niceness of tasks, which gives them a slightly lower CPU priority.
 const NICENESS: i32 = 5;
-/// The tasks' `oom_score_adj`: the OOM killer adds this many thousandths of the machine's memory to their usage.
+/// The tasks' `oom_score_adj`: the OOM killer adds this many thousandths of the machine's memory to
+/// their usage.
 const MEMORY_SCORE: i32 = 500;
 const MEMORY_SCORE_MAX: i32 = 1_000;
 
@@ -16,15 +18,17 @@ pub fn run_behind() {
     let _ = rustix::process::setpriority_process(None, NICENESS);
 }
 
-/// Lowers the priority of a task's autogroup. Each task leads a session, and kernels with autogroups give each session the same CPU share,
-/// whatever its processes' niceness. Non-root users can renice an autogroup only ten times a second, machine-wide.
+/// Lowers the priority of a task's autogroup. Each task leads a session, and kernels with
+/// autogroups give each session the same CPU share, whatever its processes' niceness. Non-root
+/// users can renice an autogroup only ten times a second, machine-wide.
 pub fn run_session_behind(leader: u32) {
     let _ = write(&format!("/proc/{leader}/autogroup"), NICENESS);
 }
 
-/// Makes the OOM killer prefer tasks. By default it picks the largest process, which may be a coordinator among many medium-sized tasks.
-/// The keeper raises its own score, so that tasks inherit the score from the start; being tiny, the keeper is killed last. This also keeps
-/// tasks from inheriting the worker's OOM protection from systemd.
+/// Makes the OOM killer prefer tasks. By default it picks the largest process, which may be a
+/// coordinator among many medium-sized tasks. The keeper raises its own score, so that tasks
+/// inherit the score from the start; being tiny, the keeper is killed last. This also keeps tasks
+/// from inheriting the worker's OOM protection from systemd.
 pub fn give_memory_back_first() {
     let path = "/proc/self/oom_score_adj";
     let own = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());

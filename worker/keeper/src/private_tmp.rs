@@ -1,6 +1,7 @@
 //! Gives an attempt its own `/tmp` and `/dev/shm`, in a mount namespace.
 //!
-//! `/tmp` is a folder on the worker's disk. `/dev/shm` is a new tmpfs, which disappears when the attempt's last process exits.
+//! `/tmp` is a folder on the worker's disk. `/dev/shm` is a new tmpfs, which disappears when the
+//! attempt's last process exits.
 
 use super::{mounts, say};
 use crate::removal::remove_tree;
@@ -41,7 +42,9 @@ fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
     for below in needed.iter().filter_map(|path| path.strip_prefix(TMP).ok()) {
         let Some(Component::Normal(name)) = below.components().next() else {
-            return Err(io::Error::other("the task is to run in /tmp itself; submit it from another folder"));
+            return Err(io::Error::other(
+                "the task is to run in /tmp itself; submit it from another folder",
+            ));
         };
         keep(&Path::new(TMP).join(name), &own.join(name))?;
     }
@@ -50,10 +53,13 @@ fn mount_all(own: &Path, needed: &[PathBuf]) -> io::Result<File> {
     File::open("/proc/thread-self/ns/mnt")
 }
 
-/// Bind-mounts `path` at `target`. Skips a symlink, which may point into a folder that the task's user cannot enter.
+/// Bind-mounts `path` at `target`. Skips a symlink, which may point into a folder that the task's
+/// user cannot enter.
 fn keep(path: &Path, target: &Path) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(found) = rustix::fs::open(path, flags, Mode::empty()).map(File::from) else { return Ok(()) };
+    let Ok(found) = rustix::fs::open(path, flags, Mode::empty()).map(File::from) else {
+        return Ok(());
+    };
     match found.metadata()?.file_type() {
         _ if target.exists() => return Ok(()),
         kind if kind.is_dir() => fs::create_dir(target)?,
@@ -75,7 +81,8 @@ pub fn clear(keeper: &Path) {
     }
 }
 
-/// Removes folders on a new thread, as they may hold millions of files. If the thread cannot start, the next keeper removes them.
+/// Removes folders on a new thread, as they may hold millions of files. If the thread cannot start,
+/// the next keeper removes them.
 fn remove_later(folders: Vec<PathBuf>) {
     let _ = thread::Builder::new().name("remover".into()).spawn(move || {
         for folder in folders {

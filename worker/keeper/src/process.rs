@@ -1,7 +1,8 @@
 //! The one description of a process, from the attempt that wants it to the thread that starts it.
 //!
-//! To add a setting, add a field that is not serialised while it has its default, and raise [`LEVEL`]. A worker sets the field only for a
-//! keeper of that level. A keeper does not accept a field that it does not know, so it never starts a process in another way than asked.
+//! To add a setting, add a field that is not serialised while it has its default, and raise
+//! [`LEVEL`]. A worker sets the field only for a keeper of that level. A keeper does not accept a
+//! field that it does not know, so it never starts a process in another way than asked.
 
 use super::mounts::NamespacePlan;
 use super::users::Credentials;
@@ -27,12 +28,15 @@ pub struct ProcessSpec {
     #[serde(skip)]
     pub context: Vec<u8>,
 
-    /// Program and arguments. A program without `/` is looked up in `PATH` of `environment`; one with `/` is relative to `directory`.
+    /// Program and arguments. A program without `/` is looked up in `PATH` of `environment`; one
+    /// with `/` is relative to `directory`.
     #[serde(skip)]
     pub arguments: Vec<String>,
-    /// The real program, if the command is a wrapper shell. The keeper checks that it exists, to give a clearer error than the shell would.
+    /// The real program, if the command is a wrapper shell. The keeper checks that it exists, to
+    /// give a clearer error than the shell would.
     pub wrapped_program: Option<String>,
-    /// The whole environment as names and values; the keeper adds its marker variable, `LOTE_ATTEMPT`.
+    /// The whole environment as names and values; the keeper adds its marker variable,
+    /// `LOTE_ATTEMPT`.
     #[serde(skip)]
     pub environment: Vec<(String, String)>,
     pub directory: String,
@@ -41,7 +45,8 @@ pub struct ProcessSpec {
     pub stderr: String,
     /// The size of the terminal that replaces the standard streams, if the process has one.
     pub terminal: Option<TerminalSize>,
-    /// If set, the new process also looks up its program itself, and the keeper does not wait for its `exec`.
+    /// If set, the new process also looks up its program itself, and the keeper does not wait for
+    /// its `exec`.
     pub setup: Option<Box<UserSetup>>,
 
     /// `None`: the keeper's own user.
@@ -57,10 +62,11 @@ pub struct ProcessSpec {
     pub shares_cores: bool,
     /// The memory limit, above which the attempt is ended.
     pub memory_mib: Option<u64>,
-    /// How long the other processes get to report the failure after the largest one is killed for exceeding the memory limit. 0: all are
-    /// killed at once.
+    /// How long the other processes get to report the failure after the largest one is killed for
+    /// exceeding the memory limit. 0: all are killed at once.
     pub memory_grace_ms: u64,
-    /// The file that tells the surviving processes of a memory kill, as an [`OverMemory`](lote_types::spec::slurm::steps::OverMemory).
+    /// The file that tells the surviving processes of a memory kill, as an
+    /// [`OverMemory`](lote_types::spec::slurm::steps::OverMemory).
     pub memory_mark: Option<PathBuf>,
     /// The major and minor numbers of the character devices that the attempt may not open.
     pub denied_devices: Vec<(u32, u32)>,
@@ -68,18 +74,21 @@ pub struct ProcessSpec {
     pub private_tmp: Option<Vec<PathBuf>>,
     /// The mounts of an attempt that runs in a snapshot of its folder.
     pub snapshot_mounts: Option<Box<NamespacePlan>>,
-    /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are not allowed.
+    /// The command for extra processes ([guests](super::guests)) in the attempt; `None` if they are
+    /// not allowed.
     pub guest_command: Option<Vec<String>>,
 
-    /// Whether background processes (a start task's services) keep running after the main process exits, until an `End` request.
+    /// Whether background processes (a start task's services) keep running after the main process
+    /// exits, until an `End` request.
     pub leave_children: bool,
-    /// If set, the attempt survives an expired lease until this time (its time limit, on the boot clock). After that it survives only while
-    /// a worker is connected.
+    /// If set, the attempt survives an expired lease until this time (its time limit, on the boot
+    /// clock). After that it survives only while a worker is connected.
     pub spared_until_ms: Option<u64>,
     /// The time between SIGTERM and SIGKILL when the machine shuts down.
     pub shutdown_grace_ms: Option<u64>,
-    /// A command that the keeper runs as its own user after killing the attempt, for example to remove a container from a daemon. The
-    /// attempt ends when this command does. Empty: no command.
+    /// A command that the keeper runs as its own user after killing the attempt, for example to
+    /// remove a container from a daemon. The attempt ends when this command does. Empty: no
+    /// command.
     pub clean_up_command: Vec<String>,
     pub clean_up_environment: Vec<(String, String)>,
 }
@@ -116,8 +125,9 @@ impl ProcessSpec {
     }
 }
 
-/// The steps that the new process runs as its user before `exec`. The steps run in the order of the fields. If a step fails, the process
-/// writes the reason to its standard error and exits with 126, or with 127 if the program does not exist.
+/// The steps that the new process runs as its user before `exec`. The steps run in the order of the
+/// fields. If a step fails, the process writes the reason to its standard error and exits with 126,
+/// or with 127 if the program does not exist.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserSetup {
@@ -137,7 +147,8 @@ pub struct UserSetup {
     pub output: Option<OutputTo>,
     /// If set, an existing output file is renamed with this suffix instead of being truncated.
     pub earlier_output_suffix: Option<String>,
-    /// The path of a file to which a process that fails writes the letter of its [`SetupStep`](super::setup::SetupStep).
+    /// The path of a file to which a process that fails writes the letter of its
+    /// [`SetupStep`](super::setup::SetupStep).
     #[serde(rename = "mark")]
     pub failure_mark: Option<String>,
     /// Whether to unset `TMPDIR` unless it names a folder.
@@ -153,8 +164,8 @@ pub struct UserSetup {
     pub falls_back_to_sh: bool,
 }
 
-/// The form of a [`ProcessSpec`] in a request: JSON text, so that it can gain fields. The three long fields travel beside the text,
-/// which saves escaping them for every task.
+/// The form of a [`ProcessSpec`] in a request: JSON text, so that it can gain fields. The three
+/// long fields travel beside the text, which saves escaping them for every task.
 pub(crate) mod encoding {
     use super::ProcessSpec;
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
@@ -164,8 +175,11 @@ pub(crate) mod encoding {
         (text, &spec.context, &spec.arguments, &spec.environment).serialize(serializer)
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<ProcessSpec>, D::Error> {
-        let (text, context, arguments, environment) = <(String, _, _, _)>::deserialize(deserializer)?;
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Box<ProcessSpec>, D::Error> {
+        let (text, context, arguments, environment) =
+            <(String, _, _, _)>::deserialize(deserializer)?;
         let spec: ProcessSpec = serde_json::from_str(&text).map_err(de::Error::custom)?;
         Ok(Box::new(ProcessSpec { context, arguments, environment, ..spec }))
     }

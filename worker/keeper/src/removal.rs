@@ -1,7 +1,8 @@
 //! Removes directory trees of any depth, even while a process modifies them.
 //!
-//! A task can nest directories deeply enough to overflow the stack, so this code does not recurse: it moves non-empty directories to the
-//! top of the tree. All calls are relative to an open directory, so a symlink cannot redirect them.
+//! A task can nest directories deeply enough to overflow the stack, so this code does not recurse:
+//! it moves non-empty directories to the top of the tree. All calls are relative to an open
+//! directory, so a symlink cannot redirect them.
 
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, chmodat, fchmod, openat, renameat, unlinkat};
 use rustix::io::{Errno, Result};
@@ -12,17 +13,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many names to try when moving a nested directory to the top of the tree that is being removed.
+/// How many names to try when moving a nested directory to the top of the tree that is being
+/// removed.
 const NAMES_TRIED: u32 = 1_000;
 
-/// Removes a directory tree; links in it are removed, not followed. Directories that a task made unreadable are made accessible first. A
-/// missing tree is not an error.
+/// Removes a directory tree; links in it are removed, not followed. Directories that a task made
+/// unreadable are made accessible first. A missing tree is not an error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no directory in another"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the path names no directory in another",
+        ));
     };
-    let parent = match openat(CWD, parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-    {
+    let parent = match openat(
+        CWD,
+        parent,
+        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
+        Mode::empty(),
+    ) {
         Err(Errno::NOENT) => return Ok(()),
         parent => parent?,
     };
@@ -42,7 +51,8 @@ pub fn remove_in(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
     if is_removed(parent, name)? { Ok(()) } else { cleared.and(Err(Errno::NOTEMPTY)) }
 }
 
-/// Removes everything in a directory. Nothing is moved out of it, because its parent may hold other users' files.
+/// Removes everything in a directory. Nothing is moved out of it, because its parent may hold other
+/// users' files.
 fn clear(top: BorrowedFd<'_>) -> Result<()> {
     let mut left = Vec::new();
     let mut outcome = each(top, |child| {
@@ -107,7 +117,8 @@ fn is_removed(parent: BorrowedFd<'_>, name: &CStr) -> Result<bool> {
 fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = match openat(parent, name, flags, Mode::empty()) {
-        // `chmodat` could follow a symlink. That would be dangerous only for root, and root never gets this error.
+        // `chmodat` could follow a symlink. That would be dangerous only for root, and root never
+        // gets this error.
         Err(Errno::ACCESS) => {
             chmodat(parent, name, Mode::RWXU, AtFlags::empty())?;
             openat(parent, name, flags, Mode::empty())
@@ -118,7 +129,8 @@ fn open(parent: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     Ok(directory)
 }
 
-/// Moves a directory up and returns its new name. Makes it private first, because its old parent may have kept other users out.
+/// Moves a directory up and returns its new name. Makes it private first, because its old parent
+/// may have kept other users out.
 fn move_up(directory: BorrowedFd<'_>, child: &CStr, parent: BorrowedFd<'_>) -> Result<CString> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     open(directory, child)?;
@@ -145,7 +157,8 @@ mod tests {
     fn what_is_moved_up_is_closed_to_others() {
         let base = tempfile::tempdir().unwrap();
         fs::create_dir_all(base.path().join("closed/open")).unwrap();
-        fs::set_permissions(base.path().join("closed/open"), PermissionsExt::from_mode(0o755)).unwrap();
+        fs::set_permissions(base.path().join("closed/open"), PermissionsExt::from_mode(0o755))
+            .unwrap();
         let open = |path: &Path| fs::File::open(path).unwrap();
         let parent = open(base.path());
         let closed = open(&base.path().join("closed"));
@@ -166,7 +179,10 @@ mod tests {
             chown(top.join(name), Some(alice.user), Some(alice.group)).unwrap();
         }
         fs::set_permissions(base.path(), PermissionsExt::from_mode(0o711)).unwrap();
-        assert!(acting_as(alice, || remove_tree(&top)).unwrap().is_err(), "its name is not hers to remove");
+        assert!(
+            acting_as(alice, || remove_tree(&top)).unwrap().is_err(),
+            "its name is not hers to remove"
+        );
         assert_eq!(fs::read_dir(&top).unwrap().count(), 0);
     }
 
@@ -201,10 +217,12 @@ mod tests {
         fs::write(top.join("closed/a/file"), "x").unwrap();
         fs::set_permissions(top.join("closed"), PermissionsExt::from_mode(0o000)).unwrap();
         symlink(&outside, top.join("link")).unwrap();
-        let mut directory = openat(CWD, &top, OFlags::PATH | OFlags::DIRECTORY, Mode::empty()).unwrap();
+        let mut directory =
+            openat(CWD, &top, OFlags::PATH | OFlags::DIRECTORY, Mode::empty()).unwrap();
         for _ in 0..20_000 {
             rustix::fs::mkdirat(&directory, c"d", Mode::RWXU).unwrap();
-            directory = openat(&directory, c"d", OFlags::PATH | OFlags::DIRECTORY, Mode::empty()).unwrap();
+            directory =
+                openat(&directory, c"d", OFlags::PATH | OFlags::DIRECTORY, Mode::empty()).unwrap();
         }
         remove_tree(&top).unwrap();
         let left: Vec<_> =

@@ -24,14 +24,22 @@ impl Keeper {
                     self.spawner.notify_one();
                 }
                 Err((error, message)) => {
-                    state.table.outbox.push_back(Event::NotSpawned { key: spec.key, error, message });
+                    state.table.outbox.push_back(Event::NotSpawned {
+                        key: spec.key,
+                        error,
+                        message,
+                    });
                     self.writer.notify_all();
                 }
             },
             Request::Signal { key, signal } => {
                 if let Some(entry) = state.table.entries.get(&key) {
                     let only = if signal < 0 { entry.main } else { None };
-                    self.signal_tree(&warden::owners(&state.table), (&key, only), signal.saturating_abs());
+                    self.signal_tree(
+                        &warden::owners(&state.table),
+                        (&key, only),
+                        signal.saturating_abs(),
+                    );
                 }
             }
             Request::ShareCores(cores) => self.share_cores(state, &cores),
@@ -40,7 +48,8 @@ impl Keeper {
                 self.warden.notify_one();
             }
             Request::List => {
-                // Drop the queued events, which the listing covers; keep only the handshake replies.
+                // Drop the queued events, which the listing covers; keep only the handshake
+                // replies.
                 state.table.outbox.retain(greeting::is_reply);
                 state.table.list();
                 self.writer.notify_all();
@@ -64,7 +73,11 @@ impl Keeper {
     }
 
     /// Registers a new attempt and opens its terminal, if the attempt may start.
-    fn admit(&self, state: &mut State, spec: &mut ProcessSpec) -> Result<ProcessHandles, SpawnFailure> {
+    fn admit(
+        &self,
+        state: &mut State,
+        spec: &mut ProcessSpec,
+    ) -> Result<ProcessHandles, SpawnFailure> {
         let now_ms = sys::boottime_ms();
         if state.table.deadline_ms.is_some_and(|deadline| deadline <= now_ms) {
             return Err((SpawnError::Refused, wire::LEASE_OVER.to_owned()));

@@ -1,9 +1,11 @@
 //! Gets the keeper a control group of its own from systemd.
 //!
-//! A control group can limit its subgroups only while no process is in the group itself. The keeper cannot use the group of the worker's
-//! service: before version 254, systemd starts the next worker in that group, and fails if the keeper has enabled the controllers.
+//! A control group can limit its subgroups only while no process is in the group itself. The keeper
+//! cannot use the group of the worker's service: before version 254, systemd starts the next worker
+//! in that group, and fails if the keeper has enabled the controllers.
 //!
-//! The scope also orders a shutdown: systemd stops it before the worker, the network and the mounts, and leaves the tasks to the keeper.
+//! The scope also orders a shutdown: systemd stops it before the worker, the network and the
+//! mounts, and leaves the tasks to the keeper.
 
 use super::shutdown::SCOPE_SIGNAL;
 use super::{cores, groups};
@@ -16,8 +18,10 @@ const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
 /// This folder exists if systemd has booted the machine.
 const BOOTED: &str = "/run/systemd/system";
 /// The units that tasks need until they have ended.
-const NEEDED_UNITS: &str = "network.target network-online.target local-fs.target remote-fs.target nss-user-lookup.target autofs.service docker.service";
-/// The time, after the grace period, in which the keeper kills the remaining processes and removes containers.
+const NEEDED_UNITS: &str = "network.target network-online.target local-fs.target remote-fs.target \
+                            nss-user-lookup.target autofs.service docker.service";
+/// The time, after the grace period, in which the keeper kills the remaining processes and removes
+/// containers.
 const CLEAN_UP: Duration = Duration::from_secs(30);
 
 /// Whether systemd is shutting the machine down. Blocking.
@@ -37,10 +41,14 @@ pub fn is_machine_stopping() -> bool {
 /// The service or login session that this process belongs to.
 fn own_unit() -> Option<String> {
     let group = groups::group_of("self")?;
-    group.split('/').find(|name| name.ends_with(".service") || name.ends_with(".scope")).map(str::to_owned)
+    group
+        .split('/')
+        .find(|name| name.ends_with(".service") || name.ends_with(".scope"))
+        .map(str::to_owned)
 }
 
-/// The command that runs `program` in a delegated scope, with the worker's own limits; `None` without systemd on cgroup v2.
+/// The command that runs `program` in a delegated scope, with the worker's own limits; `None`
+/// without systemd on cgroup v2.
 pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Command> {
     let needed = [SYSTEMD_RUN, BOOTED, "/sys/fs/cgroup/cgroup.controllers"];
     if !needed.iter().all(|path| Path::new(path).exists()) {
@@ -57,17 +65,22 @@ pub(super) fn command(program: &OsStr, longest_grace: Duration) -> Option<Comman
         format!("After={NEEDED_UNITS}"),
     ];
     properties.extend(own_unit().map(|unit| format!("After={unit}")));
-    properties
-        .extend(Some(allowed_mib()).filter(|mib| *mib < u64::MAX).map(|mib| format!("MemoryMax={mib}M")));
+    properties.extend(
+        Some(allowed_mib()).filter(|mib| *mib < u64::MAX).map(|mib| format!("MemoryMax={mib}M")),
+    );
     properties.extend((usable < cores.len()).then(|| format!("CPUQuota={}%", usable * 100)));
     let mut command = Command::new(SYSTEMD_RUN);
     command.args(["--scope", "--quiet", "--collect", "--description=Tasks of a Lote worker"]);
     command.arg(format!("--unit=lote-tasks-{:08x}", rand::random::<u32>()));
-    command.args(properties.iter().map(|property| format!("--property={property}"))).arg("--").arg(program);
+    command
+        .args(properties.iter().map(|property| format!("--property={property}")))
+        .arg("--")
+        .arg(program);
     Some(command)
 }
 
-/// The memory limit of the worker's control groups, set by a container or by a service's `MemoryMax=`.
+/// The memory limit of the worker's control groups, set by a container or by a service's
+/// `MemoryMax=`.
 pub fn allowed_mib() -> u64 {
     let own = groups::group_of("self").unwrap_or_default();
     let groups = Path::new(own.trim_start_matches('/')).ancestors();

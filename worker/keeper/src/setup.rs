@@ -1,8 +1,10 @@
-//! Carries out a [`UserSetup`] in the new process, after the switch to the task's user and before `exec`.
+//! Carries out a [`UserSetup`] in the new process, after the switch to the task's user and before
+//! `exec`.
 //!
-//! The steps access the user's paths, and an unreachable file server can block them for ever. So the keeper does not wait for them: the
-//! process is forked, or it blocks only its own thread ([`super::spawners`]). The process must not allocate or lock, so [`PreparedSetup::new`]
-//! prepares every string beforehand.
+//! The steps access the user's paths, and an unreachable file server can block them for ever. So
+//! the keeper does not wait for them: the process is forked, or it blocks only its own thread
+//! ([`super::spawners`]). The process must not allocate or lock, so [`PreparedSetup::new`] prepares
+//! every string beforehand.
 
 #![allow(unsafe_code)]
 
@@ -33,7 +35,9 @@ const ID_BYTES: usize = 11;
 
 /// The text of each `errno`.
 static REASONS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    (0..=libc::EHWPOISON).map(|code| format!(": {}\n", io::Error::from_raw_os_error(code))).collect()
+    (0..=libc::EHWPOISON)
+        .map(|code| format!(": {}\n", io::Error::from_raw_os_error(code)))
+        .collect()
 });
 
 /// The setup step that failed, stored as a letter in the marker file.
@@ -85,13 +89,14 @@ pub struct PreparedSetup {
     programs: Vec<CString>,
     program_failure: String,
     falls_back_to_sh: bool,
-    /// [`SHELL`], then the program's name and arguments, then null. The shell is used only for a script without a `#!` line.
+    /// [`SHELL`], then the program's name and arguments, then null. The shell is used only for a
+    /// script without a `#!` line.
     arguments: Vec<Cell<*const libc::c_char>>,
     environment: Vec<*const libc::c_char>,
     /// The environment to use if `TMPDIR` is not an existing folder.
     without_tmpdir: Vec<*const libc::c_char>,
-    /// The environment variable that holds the process's id; the environment lists point into this buffer. The buffer ends in [`ID_BYTES`]
-    /// zeros, which the process overwrites with its id.
+    /// The environment variable that holds the process's id; the environment lists point into this
+    /// buffer. The buffer ends in [`ID_BYTES`] zeros, which the process overwrites with its id.
     own_id: Option<Box<[Cell<u8>]>>,
     /// The fallback `TMPDIR` variable, kept alive because `without_tmpdir` points to it.
     _other_tmpdir: Option<CString>,
@@ -121,7 +126,8 @@ fn program_paths(name: &str, search_path: &str) -> Vec<String> {
 }
 
 impl PreparedSetup {
-    /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive the steps.
+    /// Prepares the steps. `arguments` and `environment` must come from `spec`, and must outlive
+    /// the steps.
     pub(super) fn new(
         setup: &UserSetup,
         spec: &ProcessSpec,
@@ -140,14 +146,18 @@ impl PreparedSetup {
         let to = setup.output.clone().unwrap_or_default();
         let suffix = if to.append { None } else { setup.earlier_output_suffix.as_ref() };
         let stream = |path: &str| {
-            let folders = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
+            let folders =
+                Path::new(path).ancestors().skip(1).filter_map(Path::to_str).map(CString::new);
             let mut folders = folders.collect::<Result<Vec<_>, NulError>>()?;
             folders.reverse();
             let wanted = [(1, &to.stdout), (2, &to.stderr)].into_iter();
-            let descriptors = wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
+            let descriptors =
+                wanted.filter(|(_, to)| to.as_deref() == Some(path)).map(|(number, _)| number);
             Ok(OutputFile {
                 file: place("write its output to", path)?,
-                earlier: suffix.map(|suffix| CString::new(format!("{path}{suffix}"))).transpose()?,
+                earlier: suffix
+                    .map(|suffix| CString::new(format!("{path}{suffix}")))
+                    .transpose()?,
                 folders,
                 descriptors: descriptors.collect(),
             })
@@ -158,14 +168,19 @@ impl PreparedSetup {
 
         let own_id: Option<Box<[Cell<u8>]>> = (setup.id_variable.as_ref())
             .map(|name| name.bytes().chain([b'=']).chain([0; ID_BYTES]).map(Cell::new).collect());
-        let other_tmpdir =
-            setup.other_tmpdir.as_ref().map(|path| CString::new(format!("TMPDIR={path}"))).transpose()?;
-        let last = own_id.iter().map(|pair| pair.as_ptr().cast::<libc::c_char>()).chain([ptr::null()]);
+        let other_tmpdir = setup
+            .other_tmpdir
+            .as_ref()
+            .map(|path| CString::new(format!("TMPDIR={path}")))
+            .transpose()?;
+        let last =
+            own_id.iter().map(|pair| pair.as_ptr().cast::<libc::c_char>()).chain([ptr::null()]);
         let kept = environment.iter().filter(|pair| !pair.as_bytes().starts_with(b"TMPDIR="));
         let without_tmpdir =
             kept.chain(&other_tmpdir).map(|pair| pair.as_ptr()).chain(last.clone()).collect();
         let environment = environment.iter().map(|pair| pair.as_ptr()).chain(last).collect();
-        let arguments = [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
+        let arguments =
+            [SHELL].into_iter().chain(arguments.iter().map(CString::as_c_str)).map(CStr::as_ptr);
 
         Ok(PreparedSetup {
             file: match &setup.file {
@@ -189,12 +204,16 @@ impl PreparedSetup {
                 | libc::O_CREAT
                 | libc::O_APPEND
                 | if to.append { 0 } else { libc::O_TRUNC },
-            tmpdir: variable("TMPDIR").filter(|_| setup.checks_tmpdir).map(CString::new).transpose()?,
+            tmpdir: variable("TMPDIR")
+                .filter(|_| setup.checks_tmpdir)
+                .map(CString::new)
+                .transpose()?,
             limits: setup.limits.iter().map(|(limit, wanted)| capped(*limit, *wanted)).collect(),
             programs: programs.into_iter().map(CString::new).collect::<Result<_, _>>()?,
             program_failure: failure("run", &format!("`{name}`")),
             falls_back_to_sh: setup.falls_back_to_sh,
-            // Append two nulls, so that the list has an element for the program's name even without arguments.
+            // Append two nulls, so that the list has an element for the program's name even without
+            // arguments.
             arguments: arguments.chain([ptr::null(); 2]).map(Cell::new).collect(),
             environment,
             without_tmpdir,
@@ -210,9 +229,11 @@ impl PreparedSetup {
     /// # Safety
     /// Only in a new process, while no thread of the keeper uses these steps.
     pub(super) unsafe fn run(&self) -> ! {
-        // SAFETY: plain system calls on strings, buffers and lists that were prepared before the fork.
+        // SAFETY: plain system calls on strings, buffers and lists that were prepared before the
+        // fork.
         unsafe {
-            // Close inherited descriptors: this ends the keeper's wait, and a hanging process cannot hold the keeper's lock and sockets.
+            // Close inherited descriptors: this ends the keeper's wait, and a hanging process
+            // cannot hold the keeper's lock and sockets.
             if libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) == -1 {
                 (3..DESCRIPTORS_MAX).for_each(|descriptor| _ = libc::close(descriptor));
             }
@@ -269,14 +290,17 @@ impl PreparedSetup {
                 let _ = setrlimit(*resource, *limit);
             }
 
-            if let Some(place) = self.own_id.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>()) {
+            if let Some(place) = self.own_id.as_ref().and_then(|pair| pair.last_chunk::<ID_BYTES>())
+            {
                 let id = libc::syscall(libc::SYS_getpid).unsigned_abs();
                 for (digit, power) in place.iter().zip((0..=id.max(1).ilog10()).rev()) {
                     digit.set(b'0' + (id / 10_u64.pow(power) % 10) as u8);
                 }
             }
 
-            self.execute(if lacks_tmpdir { &self.without_tmpdir } else { &self.environment }.as_ptr())
+            self.execute(
+                if lacks_tmpdir { &self.without_tmpdir } else { &self.environment }.as_ptr(),
+            )
         }
     }
 
@@ -284,7 +308,8 @@ impl PreparedSetup {
     unsafe fn execute(&self, environment: *const *const libc::c_char) -> ! {
         let with_shell = self.arguments.as_ptr().cast::<*const libc::c_char>();
         let mut reason = libc::ENOENT;
-        // SAFETY: a `Cell` has the layout of its content. The list has at least three elements, and ends in null.
+        // SAFETY: a `Cell` has the layout of its content. The list has at least three elements, and
+        // ends in null.
         unsafe {
             let own = with_shell.add(1);
             for program in &self.programs {
@@ -293,14 +318,17 @@ impl PreparedSetup {
                     libc::ENOENT | libc::ENOTDIR => {}
                     // Skip a folder of `PATH` that the user cannot search.
                     libc::EACCES
-                        if self.programs.len() > 1 && libc::access(program.as_ptr(), libc::F_OK) == -1 => {}
+                        if self.programs.len() > 1
+                            && libc::access(program.as_ptr(), libc::F_OK) == -1 => {}
                     libc::EACCES => reason = libc::EACCES,
                     libc::ENOEXEC => {
                         self.arguments[1].set(program.as_ptr());
                         libc::execve(SHELL.as_ptr(), with_shell, environment);
                         self.fail(SetupStep::Program, &self.program_failure, errno(), CANNOT_RUN);
                     }
-                    other => self.fail(SetupStep::Program, &self.program_failure, other, CANNOT_RUN),
+                    other => {
+                        self.fail(SetupStep::Program, &self.program_failure, other, CANNOT_RUN)
+                    }
                 }
             }
             if self.falls_back_to_sh {
@@ -328,11 +356,16 @@ impl PreparedSetup {
         let reason = usize::try_from(errno).ok().and_then(|errno| self.reasons.get(errno));
         write_all(2, what.as_bytes());
         write_all(2, reason.map_or("\n", String::as_str).as_bytes());
-        // SAFETY: a plain system call on a string. The forked child must not return into the keeper's code.
+        // SAFETY: a plain system call on a string. The forked child must not return into the
+        // keeper's code.
         unsafe {
             if let Some(failure_mark) = &self.failure_mark {
                 write_all(
-                    libc::open(failure_mark.as_ptr(), libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, 0o644),
+                    libc::open(
+                        failure_mark.as_ptr(),
+                        libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL,
+                        0o644,
+                    ),
                     &[step as u8],
                 );
             }

@@ -1,4 +1,5 @@
-//! Decides whether a process with setup steps starts in the keeper's memory. The alternative, a fork, takes as long as a short task.
+//! Decides whether a process with setup steps starts in the keeper's memory. The alternative, a
+//! fork, takes as long as a short task.
 //!
 //! The process leaves that memory only with its `exec`, and its user can delay the setup for ever.
 
@@ -7,19 +8,23 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-/// Before this version of Linux, a signal that dumps a core could end all processes that share the memory.
+/// Before this version of Linux, a signal that dumps a core could end all processes that share the
+/// memory.
 const SEPARATE_CORE_DUMPS: (u32, u32) = (5, 16);
 
 pub fn is_safe_for(spec: &ProcessSpec) -> bool {
-    let is_own_user = spec.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
+    let is_own_user =
+        spec.credentials.is_none_or(|other| other.user == rustix::process::geteuid().as_raw());
     // Through a link to `/proc/self/maps`, an input would show the task the keeper's addresses.
     let opens_input = spec.setup.as_ref().is_some_and(|setup| setup.input.is_some());
     is_own_user || (!opens_input && may_share_with_others())
 }
 
-/// Whether a process that has changed its user can neither expose nor end the keeper whose memory it shares.
+/// Whether a process that has changed its user can neither expose nor end the keeper whose memory
+/// it shares.
 ///
-/// With `fs.suid_dumpable = 1`, its user could trace it. With 2, only root can trace it or read its core dump.
+/// With `fs.suid_dumpable = 1`, its user could trace it. With 2, only root can trace it or read its
+/// core dump.
 fn may_share_with_others() -> bool {
     static SUID_DUMPABLE: LazyLock<Option<File>> = LazyLock::new(|| {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").ok()?;
@@ -33,7 +38,8 @@ fn may_share_with_others() -> bool {
 }
 
 fn has_separate_core_dumps(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse().ok());
+    let mut numbers =
+        release.split(|c: char| !c.is_ascii_digit()).map_while(|part| part.parse().ok());
     numbers.next().zip(numbers.next()).is_some_and(|version| version >= SEPARATE_CORE_DUMPS)
 }
 

@@ -1,8 +1,9 @@
 //! How the keeper learns that its machine shuts down, and which exits the shutdown may have caused.
 //!
-//! systemd stops the tasks' scope with [`SCOPE_SIGNAL`], which only the keeper heeds, so the keeper alone ends the tasks. Any other
-//! shutdown sends SIGTERM to all processes, in no fixed order. A task may then exit just before the keeper gets its signal, even with
-//! code 0. So the keeper holds back such an exit for a moment, and blames the shutdown if SIGTERM arrives meanwhile.
+//! systemd stops the tasks' scope with [`SCOPE_SIGNAL`], which only the keeper heeds, so the keeper
+//! alone ends the tasks. Any other shutdown sends SIGTERM to all processes, in no fixed order. A
+//! task may then exit just before the keeper gets its signal, even with code 0. So the keeper holds
+//! back such an exit for a moment, and blames the shutdown if SIGTERM arrives meanwhile.
 
 use super::wire::{Cause, Exit};
 use super::{Keeper, sys};
@@ -14,7 +15,8 @@ pub const SCOPE_SIGNAL: i32 = libc::SIGURG;
 const TERMINATED: i32 = 128 + libc::SIGTERM;
 /// How long the exit of a process that died of SIGTERM is held back.
 const TERMINATED_DOUBT_MS: u64 = 1_000;
-/// Many programs handle SIGTERM, so the delay of their exits has to be cheap: a tenth of the run time, up to this limit.
+/// Many programs handle SIGTERM, so the delay of their exits has to be cheap: a tenth of the run
+/// time, up to this limit.
 const HANDLED_DOUBT_MAX_MS: u64 = 500;
 /// The exit of a shorter task with a handler is reported at once.
 pub const SHORT_TASK_MS: u64 = 1_000;

@@ -16,8 +16,10 @@ impl SmallDisk {
     pub fn mount(kib: u32) -> SmallDisk {
         let directory = tempfile::tempdir().unwrap();
         let size = format!("size={kib}k");
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(directory.path()).output();
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
+            .arg(directory.path())
+            .output();
         assert!(mounted.as_ref().is_ok_and(|output| output.status.success()), "{mounted:?}");
         SmallDisk { directory }
     }

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-/// Returns a socket path that fits the 108-byte address limit, however deep the directory lies. A long path goes through the directory's
-/// descriptor, which the caller must keep open.
+/// Returns a socket path that fits the 108-byte address limit, however deep the directory lies. A
+/// long path goes through the directory's descriptor, which the caller must keep open.
 pub fn socket_path(directory: &Path, name: &str) -> io::Result<(PathBuf, Option<File>)> {
     let path = directory.join(name);
     if path.as_os_str().len() < 100 {

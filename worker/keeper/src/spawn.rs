@@ -1,4 +1,5 @@
-//! Starts the process for a [`ProcessSpec`]: finds the program, opens the streams, builds the environment and classifies failures.
+//! Starts the process for a [`ProcessSpec`]: finds the program, opens the streams, builds the
+//! environment and classifies failures.
 
 use super::cores::on_cores;
 use super::mounts::Namespaces;
@@ -42,11 +43,14 @@ pub fn spawn(
     marker: &str,
     input: &File,
 ) -> Result<u32, SpawnFailure> {
-    let stdout = create_output(spec, &spec.stdout).map_err(launch_failure("stdout.txt cannot be created"))?;
-    let stderr = create_output(spec, &spec.stderr).map_err(launch_failure("stderr.txt cannot be created"))?;
+    let stdout = create_output(spec, &spec.stdout)
+        .map_err(launch_failure("stdout.txt cannot be created"))?;
+    let stderr = create_output(spec, &spec.stderr)
+        .map_err(launch_failure("stderr.txt cannot be created"))?;
     let terminal = handles.terminal.as_ref().map(AsFd::as_fd);
     if let (Some(terminal), Some(owner)) = (terminal, spec.credentials) {
-        // Give the terminal to the task's user, or programs like `tmux` could not open it by its path.
+        // Give the terminal to the task's user, or programs like `tmux` could not open it by its
+        // path.
         fchown(terminal, Some(owner.user), None)
             .map_err(launch_failure("the terminal cannot be given to its user"))?;
     }
@@ -55,7 +59,8 @@ pub fn spawn(
     let program = program_path(spec)?;
     let arguments = spec.arguments.iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
     let environment = marked_environment(spec, marker)?;
-    let setup = spec.setup.as_ref().map(|setup| PreparedSetup::new(setup, spec, &arguments, &environment));
+    let setup =
+        spec.setup.as_ref().map(|setup| PreparedSetup::new(setup, spec, &arguments, &environment));
     let setup = setup.transpose().map_err(nul_failure)?;
 
     let call = sys::ExecCall {
@@ -72,7 +77,8 @@ pub fn spawn(
         namespaces: handles.namespaces.as_deref(),
         control_group: handles.control_group.as_ref().map(AsFd::as_fd),
     };
-    on_cores(&spec.cores, || sys::spawn(&call)).map_err(|error| exec_failure(spec, &program, &error))
+    on_cores(&spec.cores, || sys::spawn(&call))
+        .map_err(|error| exec_failure(spec, &program, &error))
 }
 
 pub(crate) fn launch_failure(what: &'static str) -> impl Fn(io::Error) -> SpawnFailure {
@@ -130,7 +136,9 @@ fn marked_environment(spec: &ProcessSpec, marker: &str) -> Result<Vec<CString>, 
 fn exec_failure(spec: &ProcessSpec, program: &Path, error: &io::Error) -> SpawnFailure {
     let is_from_windows = || as_its_user(spec, || has_windows_line_end(program)).unwrap_or(false);
     let reason = match error.raw_os_error() {
-        Some(libc::ENOEXEC) => "it is neither a program for this machine nor a script with a `#!` line",
+        Some(libc::ENOEXEC) => {
+            "it is neither a program for this machine nor a script with a `#!` line"
+        }
         Some(libc::ENOENT) if is_from_windows() => {
             "its `#!` line has a Windows line end; `dos2unix` converts the script"
         }
@@ -158,7 +166,8 @@ fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
         return options.open(path);
     }
 
-    // Append, so that writes do not overwrite each other if the task reopens the file as `/dev/stdout`.
+    // Append, so that writes do not overwrite each other if the task reopens the file as
+    // `/dev/stdout`.
     options.create_new(true).mode(0o644).custom_flags(libc::O_APPEND);
     let file = match options.open(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -175,8 +184,8 @@ fn create_output(spec: &ProcessSpec, path: &str) -> io::Result<File> {
     Ok(file)
 }
 
-/// The program's path by the rules of `task-execution.md` §5: absolute, relative to the working directory, else
-/// along `PATH`.
+/// The program's path by the rules of `task-execution.md` §5: absolute, relative to the working
+/// directory, else along `PATH`.
 fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, SpawnFailure> {
     let Some(name) = name.filter(|name| !name.is_empty()) else {
         return Err((SpawnError::NotFound, "the command line names no program".to_owned()));
@@ -189,14 +198,16 @@ fn find_program(spec: &ProcessSpec, name: Option<&String>) -> Result<PathBuf, Sp
                 Err((SpawnError::Launch, format!("`{name}` is a directory")))
             }
             Ok(_) => Ok(path),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Err((SpawnError::Launch, format!("`{}` cannot be executed: {error}", path.display())))
-            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err((
+                SpawnError::Launch,
+                format!("`{}` cannot be executed: {error}", path.display()),
+            )),
             Err(_) => Err((SpawnError::NotFound, format!("there is no program `{name}`"))),
         };
     }
 
-    let search = spec.environment.iter().rev().find(|(n, _)| n == "PATH").map_or("", |(_, v)| v.as_str());
+    let search =
+        spec.environment.iter().rev().find(|(n, _)| n == "PATH").map_or("", |(_, v)| v.as_str());
     let mut denied = None;
     for directory in search.split(':') {
         let path = Path::new(&spec.directory).join(directory).join(name);

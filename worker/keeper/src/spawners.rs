@@ -1,7 +1,9 @@
-//! The threads that start processes. A hanging file server blocks such a thread, so more threads are added when they are stuck.
+//! The threads that start processes. A hanging file server blocks such a thread, so more threads
+//! are added when they are stuck.
 //!
-//! A process that [shares the keeper's memory](super::shared_memory) blocks its thread until its setup is over. If that takes long,
-//! [`watch_setups`] registers the process instead, so that it can be ended.
+//! A process that [shares the keeper's memory](super::shared_memory) blocks its thread until its
+//! setup is over. If that takes long, [`watch_setups`] registers the process instead, so that it
+//! can be ended.
 
 use super::guests::GuestTemplate;
 use super::mains::Main;
@@ -18,12 +20,14 @@ use std::time::Duration;
 /// If requests wait this long for a spawner thread, more threads are added.
 const STUCK_AFTER_MS: u64 = 500;
 const SPAWNERS_MAX: usize = 1_024;
-/// With this many threads busy, processes are forked, so that hanging setups cannot take all threads.
+/// With this many threads busy, processes are forked, so that hanging setups cannot take all
+/// threads.
 const BUSY_MAX: usize = SPAWNERS_MAX / 2;
 /// How long a process may stay unregistered during its setup.
 const SETUP_WITHIN_MS: u64 = 20;
 
-/// The pool of spawner threads. A thread never exits, because its children would then look like orphans.
+/// The pool of spawner threads. A thread never exits, because its children would then look like
+/// orphans.
 #[derive(Default)]
 pub(super) struct Spawners {
     count: usize,
@@ -46,7 +50,9 @@ struct PendingStart {
 /// Registers the processes whose setup takes long, and replaces the threads that they block.
 pub(super) fn watch_setups(keeper: &Arc<Keeper>) {
     loop {
-        keeper.setup_watcher.wait_while(&mut keeper.lock(), |state| state.spawners.starts.is_empty());
+        keeper
+            .setup_watcher
+            .wait_while(&mut keeper.lock(), |state| state.spawners.starts.is_empty());
         thread::sleep(Duration::from_millis(SETUP_WITHIN_MS));
 
         let mut state = keeper.lock();
@@ -65,7 +71,11 @@ pub(super) fn watch_setups(keeper: &Arc<Keeper>) {
 }
 
 impl Keeper {
-    pub(super) fn add_spawners(self: &Arc<Self>, state: &mut State, count: usize) -> io::Result<()> {
+    pub(super) fn add_spawners(
+        self: &Arc<Self>,
+        state: &mut State,
+        count: usize,
+    ) -> io::Result<()> {
         for _ in 0..count.min(SPAWNERS_MAX - state.spawners.count) {
             let keeper = Arc::clone(self);
             thread::Builder::new().name("spawner".into()).spawn(move || keeper.run_spawner())?;
@@ -85,12 +95,18 @@ impl Keeper {
         if state.spawners.idle == 0
             && let Err(error) = self.add_spawners(state, count)
         {
-            say(&format!("starts wait behind others that hang, as no thread can be added: {error}"));
+            say(&format!(
+                "starts wait behind others that hang, as no thread can be added: {error}"
+            ));
         }
     }
 
     /// Prepares an attempt's mounts and its control group.
-    fn confine(&self, spec: &mut ProcessSpec, handles: &mut ProcessHandles) -> Result<(), SpawnFailure> {
+    fn confine(
+        &self,
+        spec: &mut ProcessSpec,
+        handles: &mut ProcessHandles,
+    ) -> Result<(), SpawnFailure> {
         if let Some(needed) = &spec.private_tmp {
             let mount = private_tmp::make(&self.directory, &spec.key, needed)
                 .map_err(launch_failure("the task cannot get its own /tmp"))?;
@@ -106,14 +122,17 @@ impl Keeper {
             handles.namespaces = Some(Arc::new(namespaces));
         }
 
-        // Use no control group for the keeper's own user: the process could leave the group, and starts faster without it.
+        // Use no control group for the keeper's own user: the process could leave the group, and
+        // starts faster without it.
         if let Some(groups) = &self.groups
             && spec.credentials.is_some()
         {
-            handles.control_group =
-                groups.take(spec).map_err(launch_failure("the task's control group cannot be set up"))?;
+            handles.control_group = groups
+                .take(spec)
+                .map_err(launch_failure("the task's control group cannot be set up"))?;
             if spec.shares_cores && groups.support.has_controllers {
-                // Set no affinity: the kernel would keep it even when the control group gets more cores.
+                // Set no affinity: the kernel would keep it even when the control group gets more
+                // cores.
                 spec.cores.clear();
             }
         }
@@ -187,7 +206,8 @@ impl Keeper {
 
         let mut state = self.lock();
         let starts = &mut state.spawners.starts;
-        if let Some(place) = starts.iter().position(|start| Arc::ptr_eq(&start.pid_slot, &pid_slot)) {
+        if let Some(place) = starts.iter().position(|start| Arc::ptr_eq(&start.pid_slot, &pid_slot))
+        {
             let start = starts.swap_remove(place);
             self.register(&mut state, start, started);
         }
@@ -201,7 +221,9 @@ impl Keeper {
         }
 
         match started {
-            Ok(process) => self.note_start(state, &key, Main { process, from_ms, to_ms: sys::boottime_ms() }),
+            Ok(process) => {
+                self.note_start(state, &key, Main { process, from_ms, to_ms: sys::boottime_ms() })
+            }
             Err(failure) => self.note_failed_start(state, &key, failure),
         }
     }

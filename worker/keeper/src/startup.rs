@@ -1,4 +1,5 @@
-//! Starts a keeper: takes over its directory from any earlier keeper, opens its sockets and starts its threads.
+//! Starts a keeper: takes over its directory from any earlier keeper, opens its sockets and starts
+//! its threads.
 
 use super::groups::Groups;
 use super::journal::Journal;
@@ -8,7 +9,8 @@ use super::table::Table;
 use super::wire::Exit;
 use super::{BOOT_VARIABLE, Keeper, SOCKET, State};
 use super::{
-    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, sys, terminals, tree, warden,
+    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, sys, terminals,
+    tree, warden,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
@@ -22,7 +24,8 @@ use std::thread;
 
 /// How long an idle keeper without a worker keeps running, until a worker sets the lease length.
 const LEASE_DEFAULT_MS: u64 = 60_000;
-/// The maximum number of an earlier keeper's exit records to report. Only the latest are kept, since no worker waits for them.
+/// The maximum number of an earlier keeper's exit records to report. Only the latest are kept,
+/// since no worker waits for them.
 const EARLIER_EXITS_MAX: usize = 4_096;
 
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +42,9 @@ fn context(what: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::Io { what, source }
 }
 
-/// Runs a keeper in `directory` until it shuts down; the hidden subcommand `lote keeper --dir D` calls this. Must be called on the main
-/// thread before other threads start, and the process should exit when it returns.
+/// Runs a keeper in `directory` until it shuts down; the hidden subcommand `lote keeper --dir D`
+/// calls this. Must be called on the main thread before other threads start, and the process should
+/// exit when it returns.
 pub fn run(directory: &Path) -> Result<(), Error> {
     if rustix::thread::gettid() != rustix::process::getpid() {
         return Err(Error::NotMainThread);
@@ -84,7 +88,8 @@ fn set_up_own_process() -> Result<(), Error> {
     sys::block_termination().map_err(context("block signals"))?;
     priorities::give_memory_back_first();
 
-    // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper already leads a session.
+    // Start a new session to detach from the terminal of `lote up`. Ignore the error if the keeper
+    // already leads a session.
     let _ = rustix::process::setsid();
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
         .map_err(|e| context("become subreaper")(e.into()))
@@ -96,8 +101,8 @@ fn recover_state(directory: &Path, id: &str) -> Result<State, Error> {
     tree::kill_left(&format!("{id}/"), &mains::read(&written));
     let mains = Mains::create(&written).map_err(context("write down main processes"))?;
 
-    let (records, exits) =
-        Journal::<Exit>::open(&directory.join("exits")).map_err(context("open the exit records"))?;
+    let (records, exits) = Journal::<Exit>::open(&directory.join("exits"))
+        .map_err(context("open the exit records"))?;
     let mut table = Table::default();
     table.lease_ms = LEASE_DEFAULT_MS;
     table.alone_since_ms = sys::boottime_ms();
@@ -188,7 +193,8 @@ fn start_thread(
     started.map(drop).map_err(context("start a thread"))
 }
 
-/// Reads or creates the directory's id, which distinguishes this keeper's task processes from another keeper's.
+/// Reads or creates the directory's id, which distinguishes this keeper's task processes from
+/// another keeper's.
 fn identity(directory: &Path) -> io::Result<String> {
     let path = directory.join("id");
     match std::fs::read_to_string(&path) {

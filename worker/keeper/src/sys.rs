@@ -1,11 +1,13 @@
-//! The keeper's system calls that neither `std` nor rustix offers: spawning into a new session, spawning as another user, waiting for
-//! signals, and reading the clock that keeps counting during suspend.
+//! The keeper's system calls that neither `std` nor rustix offers: spawning into a new session,
+//! spawning as another user, waiting for signals, and reading the clock that keeps counting during
+//! suspend.
 //!
-//! Why not `std::process::Command`: a new session needs `pre_exec`, which makes `std` fork (measured in
-//! `docs/development/dependencies.md`: 26 launches a second from a large parent), and `process_group(0)`, which stays on the fast
-//! path, leaves every task in the keeper's session. The session is one of the signs by which processes of an
-//! attempt are found again, so it is worth these lines. glibc carries `posix_spawn` out as `clone(CLONE_VM |
-//! CLONE_VFORK)`: the cost does not grow with the keeper, and a failure of `exec` comes back as the return value.
+//! Why not `std::process::Command`: a new session needs `pre_exec`, which makes `std` fork
+//! (measured in `docs/development/dependencies.md`: 26 launches a second from a large parent), and
+//! `process_group(0)`, which stays on the fast path, leaves every task in the keeper's session. The
+//! session is one of the signs by which processes of an attempt are found again, so it is worth
+//! these lines. glibc carries `posix_spawn` out as `clone(CLONE_VM | CLONE_VFORK)`: the cost does
+//! not grow with the keeper, and a failure of `exec` comes back as the return value.
 
 #![allow(unsafe_code)]
 
@@ -28,7 +30,8 @@ use tokio::io::unix::AsyncFd;
 #[doc(hidden)]
 pub use {ExecCall as Image, ReapedChild as Ended};
 
-/// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes, and keeps counting during suspend.
+/// Reads `CLOCK_BOOTTIME` in milliseconds. That clock is monotonic, is the same in all processes,
+/// and keeps counting during suspend.
 pub fn boottime_ms() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `now` is a valid timespec for the call to fill in.
@@ -44,15 +47,17 @@ pub struct ReapedChild {
     /// The raw status from `wait`.
     pub status: i32,
     pub usage: Usage,
-    /// The peak memory of the child or its largest reaped descendant. 0 if below the keeper's own peak, which a child inherits.
+    /// The peak memory of the child or its largest reaped descendant. 0 if below the keeper's own
+    /// peak, which a child inherits.
     pub peak_mib: u32,
 }
 
-/// Waits for a child of any thread to exit, and leaves it a zombie, which `/proc` still describes. `None`: a signal interrupted the wait.
-/// The error is `ECHILD` if there is no child.
+/// Waits for a child of any thread to exit, and leaves it a zombie, which `/proc` still describes.
+/// `None`: a signal interrupted the wait. The error is `ECHILD` if there is no child.
 pub fn wait_for_exit() -> io::Result<Option<u32>> {
     let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
-    // SAFETY: `found` is a valid output buffer, even when zeroed; `si_pid` is set if the call succeeded.
+    // SAFETY: `found` is a valid output buffer, even when zeroed; `si_pid` is set if the call
+    // succeeded.
     let process = unsafe {
         match libc::waitid(libc::P_ALL, 0, found.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT) {
             0 => found.assume_init().si_pid(),
@@ -82,7 +87,9 @@ pub fn reap(id: u32) -> Option<ReapedChild> {
         return None;
     }
 
-    let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000;
+    let ms = |time: libc::timeval| {
+        time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000
+    };
     usage.user_ms = ms(times.ru_utime);
     usage.kernel_ms = ms(times.ru_stime);
 
@@ -94,11 +101,12 @@ pub fn reap(id: u32) -> Option<ReapedChild> {
 }
 
 impl ReapedChild {
-    /// Returns the JSON properties for [`Event::Result`](super::wire::Event::Result). Add new measurements here: the cluster stores them,
-    /// and `lote inspect task` shows them by name.
+    /// Returns the JSON properties for [`Event::Result`](super::wire::Event::Result). Add new
+    /// measurements here: the cluster stores them, and `lote inspect task` shows them by name.
     pub fn members(&self) -> String {
         let signal = libc::WIFSIGNALED(self.status).then(|| libc::WTERMSIG(self.status));
-        let members = signal.map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL: signal }));
+        let members =
+            signal.map(|signal| serde_json::json!({ lote_types::model::ENDING_SIGNAL: signal }));
         members.map(|members| members.to_string()).unwrap_or_default()
     }
 }
@@ -106,14 +114,18 @@ impl ReapedChild {
 /// Caches the keeper's own peak memory, to avoid reading it after each short task.
 static KNOWN_PEAK_KIB: AtomicI64 = AtomicI64::new(0);
 
-/// Returns the keeper's peak memory. Avoids `getrusage`, which would give the peak of the worker that started this keeper.
+/// Returns the keeper's peak memory. Avoids `getrusage`, which would give the peak of the worker
+/// that started this keeper.
 fn own_peak_kib() -> i64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let peak = status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    let peak = status
+        .split_once("VmHWM:")
+        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
     peak.inspect(|peak| KNOWN_PEAK_KIB.store(*peak, Ordering::Relaxed)).unwrap_or(i64::MAX)
 }
 
-/// The I/O counters of a process and its reaped descendants; zero if the kernel does not report them.
+/// The I/O counters of a process and its reaped descendants; zero if the kernel does not report
+/// them.
 fn transferred(process: u32) -> Usage {
     let text = tree::read_closed(process, "io").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -131,12 +143,12 @@ fn transferred(process: u32) -> Usage {
     usage
 }
 
-/// Reads a file with the file permissions of this user and group. Only the calling thread switches ids, and only for the read; without the
-/// privilege to switch, it reads with its own ids.
+/// Reads a file with the file permissions of this user and group. Only the calling thread switches
+/// ids, and only for the read; without the privilege to switch, it reads with its own ids.
 pub fn read_as(user: u32, group: u32, path: &str) -> io::Result<Vec<u8>> {
     let become_reader = |user: u32, group: u32| {
-        // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone. Signals and `ptrace` are checked against
-        // other ids.
+        // SAFETY: plain system calls on numbers, which glibc makes for the calling thread alone.
+        // Signals and `ptrace` are checked against other ids.
         unsafe {
             libc::setfsgid(group);
             libc::setfsuid(user);
@@ -165,10 +177,11 @@ pub struct ExecCall<'a> {
     pub stdin: BorrowedFd<'a>,
     pub stdout: BorrowedFd<'a>,
     pub stderr: BorrowedFd<'a>,
-    /// The setup steps, which also look up the program. The process is forked, and the keeper does not wait for the steps.
+    /// The setup steps, which also look up the program. The process is forked, and the keeper does
+    /// not wait for the steps.
     pub setup: Option<&'a PreparedSetup>,
-    /// If set, a process with setup steps shares the keeper's memory instead of being forked. The process first writes its id here, and the
-    /// spawn call blocks until the steps finish.
+    /// If set, a process with setup steps shares the keeper's memory instead of being forked. The
+    /// process first writes its id here, and the spawn call blocks until the steps finish.
     pub pid_slot: Option<&'a AtomicU32>,
     /// The namespaces that the process enters.
     pub namespaces: Option<&'a Namespaces>,
@@ -202,7 +215,8 @@ fn pointers(strings: &[CString]) -> Vec<*mut libc::c_char> {
     strings.iter().map(|s| s.as_ptr().cast_mut()).chain([ptr::null_mut()]).collect()
 }
 
-/// Marks the open descriptors close-on-exec, because the keeper's parent may have leaked some. Needs Linux 5.11.
+/// Marks the open descriptors close-on-exec, because the keeper's parent may have leaked some.
+/// Needs Linux 5.11.
 pub fn keep_files() {
     const CLOSE_ON_EXEC: libc::c_uint = 4;
     let first: libc::c_uint = 3;
@@ -211,8 +225,8 @@ pub fn keep_files() {
     unsafe { libc::syscall(libc::SYS_close_range, first, last, CLOSE_ON_EXEC) };
 }
 
-/// Starts a process as leader of a new session, with default signal handling, and returns its id. All other file
-/// descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
+/// Starts a process as leader of a new session, with default signal handling, and returns its id.
+/// All other file descriptors of ours are close-on-exec ([`keep_files`], and Rust's default).
 pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
     let fits_posix_spawn = call.spec.credentials.is_none()
         && call.spec.terminal.is_none()
@@ -229,14 +243,18 @@ pub fn spawn(call: &ExecCall<'_>) -> io::Result<u32> {
 type AddDirectory =
     unsafe extern "C" fn(*mut libc::posix_spawn_file_actions_t, *const libc::c_char) -> libc::c_int;
 
-/// Looks up the `posix_spawn` action that changes directory. glibc has it since 2.29, but the packages also run on 2.28.
+/// Looks up the `posix_spawn` action that changes directory. glibc has it since 2.29, but the
+/// packages also run on 2.28.
 fn directory_adder() -> Option<AddDirectory> {
     static FOUND: OnceLock<Option<AddDirectory>> = OnceLock::new();
     *FOUND.get_or_init(|| {
-        // SAFETY: the name is a C string, and the function of this name has this type wherever it exists.
+        // SAFETY: the name is a C string, and the function of this name has this type wherever it
+        // exists.
         unsafe {
-            let found = libc::dlsym(libc::RTLD_DEFAULT, c"posix_spawn_file_actions_addchdir_np".as_ptr());
-            (!found.is_null()).then(|| std::mem::transmute::<*mut libc::c_void, AddDirectory>(found))
+            let found =
+                libc::dlsym(libc::RTLD_DEFAULT, c"posix_spawn_file_actions_addchdir_np".as_ptr());
+            (!found.is_null())
+                .then(|| std::mem::transmute::<*mut libc::c_void, AddDirectory>(found))
         }
     })
 }
@@ -245,9 +263,9 @@ fn by_posix_spawn(call: &ExecCall<'_>, add_directory: AddDirectory) -> io::Resul
     let arguments = pointers(call.arguments);
     let environment = pointers(call.environment);
     let mut pid: libc::pid_t = 0;
-    // SAFETY: attributes and actions are initialised before use and destroyed by their guards; every pointer
-    // handed over (strings, argument vectors) outlives the call, which copies what it keeps; the vectors end in
-    // null as the C interface asks.
+    // SAFETY: attributes and actions are initialised before use and destroyed by their guards;
+    // every pointer handed over (strings, argument vectors) outlives the call, which copies what it
+    // keeps; the vectors end in null as the C interface asks.
     unsafe {
         let mut attributes = MaybeUninit::uninit();
         check(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
@@ -325,12 +343,14 @@ struct ChildContext<'a> {
     failure: i32,
 }
 
-/// The signals that the keeper handles or ignores. It changes none after its start, and resetting all would take 62 calls for each task.
+/// The signals that the keeper handles or ignores. It changes none after its start, and resetting
+/// all would take 62 calls for each task.
 fn changed_signals() -> &'static [libc::c_int] {
     static FOUND: OnceLock<Vec<libc::c_int>> = OnceLock::new();
     let is_changed = |signal: &libc::c_int| {
         let mut action = MaybeUninit::<libc::sigaction>::zeroed();
-        // SAFETY: without a new action the call only fills in the buffer, and zeroes are a valid `sigaction`.
+        // SAFETY: without a new action the call only fills in the buffer, and zeroes are a valid
+        // `sigaction`.
         unsafe {
             libc::sigaction(*signal, ptr::null(), action.as_mut_ptr());
             action.assume_init().sa_sigaction != libc::SIG_DFL
@@ -364,16 +384,18 @@ fn without_posix_spawn(call: &ExecCall<'_>) -> io::Result<u32> {
     }
 }
 
-/// Starts the process as `posix_spawn` does: it shares the keeper's memory, and this thread blocks until `exec` or a failure. Copying the
-/// memory would take longer than a short task. When the process changes its user, the kernel closes that memory to all but root, so the
-/// user's other processes cannot read it. `None`: the kernel or a security policy refuses the call.
+/// Starts the process as `posix_spawn` does: it shares the keeper's memory, and this thread blocks
+/// until `exec` or a failure. Copying the memory would take longer than a short task. When the
+/// process changes its user, the kernel closes that memory to all but root, so the user's other
+/// processes cannot read it. `None`: the kernel or a security policy refuses the call.
 #[cfg(target_arch = "x86_64")]
 fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Option<libc::pid_t> {
     /// The size of the child's stack, in units of 16 bytes (the stack's alignment).
     const STACK: usize = 4_096;
 
     extern "C" fn begin(context: *mut ChildContext<'_>) -> ! {
-        // SAFETY: the parent is suspended, and no other thread has this pointer. The child must not return into the keeper's code.
+        // SAFETY: the parent is suspended, and no other thread has this pointer. The child must not
+        // return into the keeper's code.
         unsafe {
             let error = exec_in_child(&*context);
             (*context).failure = error.raw_os_error().unwrap_or(libc::EIO);
@@ -383,16 +405,18 @@ fn by_vfork(context: &mut ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> Op
 
     let mut stack: Vec<MaybeUninit<u128>> = Vec::with_capacity(STACK);
     let mut arguments = CloneArguments::new(group);
-    arguments.flags |= CLONE_CLEAR_SIGHAND | (libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs() as u64;
+    arguments.flags |=
+        CLONE_CLEAR_SIGHAND | (libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs() as u64;
     arguments.stack = stack.as_mut_ptr() as u64;
     arguments.stack_size = (STACK * size_of::<u128>()) as u64;
     let mut all = MaybeUninit::uninit();
     let mut before = MaybeUninit::uninit();
     let mut child = libc::SYS_clone3;
 
-    // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never returns. The child has no signal handlers,
-    // and signals are blocked until it has reset them, so no handler of the keeper runs there. The child inherits registers 12 and 13. The
-    // parent's call returns once the child no longer shares the keeper's memory.
+    // SAFETY: a valid structure of that size. The child calls `begin` on its own stack and never
+    // returns. The child has no signal handlers, and signals are blocked until it has reset them,
+    // so no handler of the keeper runs there. The child inherits registers 12 and 13. The parent's
+    // call returns once the child no longer shares the keeper's memory.
     unsafe {
         libc::sigfillset(all.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
@@ -429,12 +453,16 @@ fn by_vfork(_: &mut ChildContext<'_>, _: Option<BorrowedFd<'_>>) -> Option<libc:
 /// As after `fork`, but glibc does not know of it: in the child only plain system calls are safe.
 unsafe fn fork_into(group: BorrowedFd<'_>) -> libc::pid_t {
     let arguments = CloneArguments::new(Some(group));
-    // SAFETY: the structure is valid and has that size; without a new stack the child continues on its copy of the parent's stack.
-    let child = unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<CloneArguments>()) };
+    // SAFETY: the structure is valid and has that size; without a new stack the child continues on
+    // its copy of the parent's stack.
+    let child = unsafe {
+        libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<CloneArguments>())
+    };
     libc::pid_t::try_from(child).unwrap_or(-1)
 }
 
-/// Moves the calling process into a control group, if it could not be forked into the group. Does not allocate.
+/// Moves the calling process into a control group, if it could not be forked into the group. Does
+/// not allocate.
 fn join(group: BorrowedFd<'_>) -> io::Result<()> {
     use rustix::fs::{Mode, OFlags, openat};
     let members = openat(group, c"cgroup.procs", OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
@@ -445,8 +473,8 @@ fn join(group: BorrowedFd<'_>) -> io::Result<()> {
 fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Result<u32> {
     // A successful `exec` closes this pipe without writing to it.
     let (mut failure, report) = io::pipe()?;
-    // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on memory that was prepared
-    // before it, and never returns.
+    // SAFETY: the child only makes calls that are safe after a fork of a process with threads, on
+    // memory that was prepared before it, and never returns.
     let (child, to_join) = unsafe {
         match group.map_or(-1, |group| fork_into(group)) {
             -1 => (libc::fork(), group),
@@ -480,7 +508,8 @@ fn by_fork(context: &ChildContext<'_>, group: Option<BorrowedFd<'_>>) -> io::Res
     }
 }
 
-/// Sets `no_new_privs`, because root in a container of the same pool could leave a set-user-ID root program on the machine.
+/// Sets `no_new_privs`, because root in a container of the same pool could leave a set-user-ID root
+/// program on the machine.
 ///
 /// # Safety
 /// Only in the child of a fork.
@@ -499,8 +528,8 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
     let ChildContext { call, groups, arguments, environment, .. } = context;
     let succeeded = |result: libc::c_int| result != -1;
     let become_user = |Credentials { user, group, .. }| {
-        // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to change the parent's threads too, which
-        // the child lacks.
+        // SAFETY: plain system calls on numbers and a list of them. glibc's wrappers would try to
+        // change the parent's threads too, which the child lacks.
         unsafe {
             libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) != -1
                 && libc::syscall(libc::SYS_setresgid, group, group, group) != -1
@@ -520,11 +549,12 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
         libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), ptr::null_mut());
 
         let streams = [(call.stdin, 0), (call.stdout, 1), (call.stderr, 2)];
-        let is_ready = streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
-            && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
-            && call.namespaces.is_none_or(Namespaces::enter)
-            && call.spec.credentials.is_none_or(become_user)
-            && succeeded(libc::chdir(call.directory.as_ptr()));
+        let is_ready =
+            streams.iter().all(|(from, to)| succeeded(libc::dup2(from.as_raw_fd(), *to)))
+                && (call.spec.terminal.is_none() || succeeded(libc::ioctl(0, libc::TIOCSCTTY, 0)))
+                && call.namespaces.is_none_or(Namespaces::enter)
+                && call.spec.credentials.is_none_or(become_user)
+                && succeeded(libc::chdir(call.directory.as_ptr()));
 
         if is_ready {
             if let Some(setup) = call.setup {
@@ -533,7 +563,11 @@ unsafe fn exec_in_child(context: &ChildContext<'_>) -> io::Error {
                 }
                 setup.run();
             }
-            libc::execve(call.program.as_ptr(), arguments.as_ptr().cast(), environment.as_ptr().cast());
+            libc::execve(
+                call.program.as_ptr(),
+                arguments.as_ptr().cast(),
+                environment.as_ptr().cast(),
+            );
         }
     }
     io::Error::last_os_error()
@@ -551,7 +585,8 @@ fn termination_signals() -> libc::sigset_t {
     }
 }
 
-/// Blocks SIGHUP and the signals of a shutdown in this thread and those it starts later, for [`wait_for_termination`].
+/// Blocks SIGHUP and the signals of a shutdown in this thread and those it starts later, for
+/// [`wait_for_termination`].
 pub fn block_termination() -> io::Result<()> {
     let signals = termination_signals();
     // SAFETY: the signal set is valid, and the pointer for the old set may be null.
@@ -583,8 +618,12 @@ mod tests {
             let output = File::create(base.path().join(name)).unwrap();
             let call = ExecCall {
                 program: c"/bin/sh",
-                arguments: &["sh", "-c", "pwd; test $(cut -d' ' -f6 /proc/$$/stat) = $$ && echo leads"]
-                    .map(text),
+                arguments: &[
+                    "sh",
+                    "-c",
+                    "pwd; test $(cut -d' ' -f6 /proc/$$/stat) = $$ && echo leads",
+                ]
+                .map(text),
                 environment: &[text("PATH=/usr/bin:/bin")],
                 directory: &text(base.path().to_str().unwrap()),
                 stdin: null.as_fd(),

@@ -1,9 +1,10 @@
 //! The keeper's table of all attempts that it tracks: a plain structure behind one lock.
 //!
-//! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is acknowledged. `Ending` means the main process has
-//! ended, or is being ended, and the attempt's other processes are being ended; only when no process is left does the entry become `Exited`
-//! and the exit go to the record file and to the worker. Some attempts first run a clean-up command, for example to remove a container
-//! ([`Table::begin_clean_up`]).
+//! An entry goes `Spawning → Running → Ending → Exited` and is forgotten when its exit is
+//! acknowledged. `Ending` means the main process has ended, or is being ended, and the attempt's
+//! other processes are being ended; only when no process is left does the entry become `Exited` and
+//! the exit go to the record file and to the worker. Some attempts first run a clean-up command,
+//! for example to remove a container ([`Table::begin_clean_up`]).
 
 use super::process::ProcessSpec;
 use super::shutdown::{self, Shutdown};
@@ -38,7 +39,8 @@ pub struct Entry {
     pub ending: Option<Ending>,
     /// The clean-up command to run after the attempt was killed.
     pub clean_up: Option<Box<ProcessSpec>>,
-    /// The cause of the attempt's end; set only while the clean-up command runs. That command is never interrupted.
+    /// The cause of the attempt's end; set only while the clean-up command runs. That command is
+    /// never interrupted.
     pub closing: Option<Cause>,
     /// Whether background processes may keep running after the main process exits.
     pub leave_children: bool,
@@ -57,7 +59,8 @@ pub struct Entry {
     /// When the attempt first exceeded its memory limit, and by how much.
     pub over_memory: Option<(u64, Cause)>,
     pub guest_template: Option<std::sync::Arc<super::guests::GuestTemplate>>,
-    /// Keeps the attempt's overlays mounted, so that its last process does not wait for the unmount.
+    /// Keeps the attempt's overlays mounted, so that its last process does not wait for the
+    /// unmount.
     pub overlays: Option<std::sync::Arc<super::mounts::Namespaces>>,
     pub has_guests: bool,
     pub shutdown_grace_ms: Option<u64>,
@@ -87,7 +90,8 @@ pub struct MainEnd {
 /// The result of [`Table::reaped`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reaped {
-    /// The main process of the attempt with this key. The caller must still check for leftover processes.
+    /// The main process of the attempt with this key. The caller must still check for leftover
+    /// processes.
     Main(String),
     /// A re-parented process, or a main process that is not registered yet.
     Other,
@@ -98,7 +102,8 @@ pub struct Table {
     pub entries: BTreeMap<String, Entry>,
     pub exited: BTreeMap<String, (Exit, Vec<u8>)>,
     doubted: BTreeMap<String, DoubtedExit>,
-    /// The unacknowledged exits of attempts that outlive the lease. The keeper stays for them, however late its worker returns.
+    /// The unacknowledged exits of attempts that outlive the lease. The keeper stays for them,
+    /// however late its worker returns.
     pub awaited: BTreeSet<String>,
     /// How the main processes of attempts ended, until the exit is acknowledged.
     pub ends: BTreeMap<String, MainEnd>,
@@ -111,7 +116,8 @@ pub struct Table {
     by_main: BTreeMap<u32, String>,
     /// The number of spawns in progress, between `posix_spawn` and [`Table::spawned`].
     starting: usize,
-    /// The processes reaped while a spawn was in progress: a very short process can exit before its start is registered.
+    /// The processes reaped while a spawn was in progress: a very short process can exit before its
+    /// start is registered.
     early: BTreeMap<u32, MainEnd>,
     /// Counts started processes, so that the reaper thread knows whether waiting again can succeed.
     pub started_count: u64,
@@ -131,9 +137,16 @@ pub struct Table {
 
 impl Table {
     /// Registers a new attempt. Returns false if the key is already in use.
-    pub fn reserve(&mut self, key: &str, context: Vec<u8>, leave_children: bool, now_ms: u64) -> bool {
-        let is_used =
-            self.entries.contains_key(key) || self.doubted.contains_key(key) || self.exited.contains_key(key);
+    pub fn reserve(
+        &mut self,
+        key: &str,
+        context: Vec<u8>,
+        leave_children: bool,
+        now_ms: u64,
+    ) -> bool {
+        let is_used = self.entries.contains_key(key)
+            || self.doubted.contains_key(key)
+            || self.exited.contains_key(key);
         if self.shutdown.is_some() || is_used {
             return false;
         }
@@ -143,7 +156,8 @@ impl Table {
         true
     }
 
-    /// Registers a started process. If it was already reaped, returns the `orphans` flag that [`Table::reaped`] got.
+    /// Registers a started process. If it was already reaped, returns the `orphans` flag that
+    /// [`Table::reaped`] got.
     pub fn spawned(&mut self, key: &str, main: u32, now_ms: u64) -> Option<bool> {
         self.starting -= 1;
         self.started_count += 1;
@@ -170,14 +184,16 @@ impl Table {
         self.outbox.push_back(Event::NotSpawned { key: key.to_owned(), error, message });
     }
 
-    /// Whether a child that has just exited may be the main process of an attempt that is old enough for its SIGTERM handler to matter.
+    /// Whether a child that has just exited may be the main process of an attempt that is old
+    /// enough for its SIGTERM handler to matter.
     pub fn may_doubt_exit_of(&self, process: u32, now_ms: u64) -> bool {
         let is_old = |entry: &Entry| now_ms >= entry.started_ms + shutdown::SHORT_TASK_MS;
         match self.by_main.get(&process) {
             Some(key) => self.entries.get(key).is_some_and(is_old),
             // The process may belong to any start that is not registered yet.
             None => {
-                self.starting > 0 && self.entries.values().any(|entry| entry.main.is_none() && is_old(entry))
+                self.starting > 0
+                    && self.entries.values().any(|entry| entry.main.is_none() && is_old(entry))
             }
         }
     }
@@ -217,7 +233,8 @@ impl Table {
         }
     }
 
-    /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns it, and [`Table::finish`] waits for it.
+    /// Returns the clean-up command of a killed attempt whose processes are gone. The caller spawns
+    /// it, and [`Table::finish`] waits for it.
     pub fn begin_clean_up(&mut self, key: &str) -> Option<Box<ProcessSpec>> {
         let entry = self.entries.get_mut(key)?;
         let clean_up = entry.clean_up.take()?;
@@ -232,7 +249,8 @@ impl Table {
         Some(clean_up)
     }
 
-    /// Records that the clean-up command could not start. `false` if the failed spawn was the attempt itself.
+    /// Records that the clean-up command could not start. `false` if the failed spawn was the
+    /// attempt itself.
     pub fn clean_up_failed(&mut self, key: &str) -> bool {
         let is_clean_up = self.entries.get(key).is_some_and(|entry| entry.closing.is_some());
         if is_clean_up {
@@ -248,7 +266,8 @@ impl Table {
         }
     }
 
-    /// Stores and returns the exit of an attempt whose processes are all gone. `None` for an unknown key, or if the exit is held back.
+    /// Stores and returns the exit of an attempt whose processes are all gone. `None` for an
+    /// unknown key, or if the exit is held back.
     pub fn finish(&mut self, key: &str, survivors: u32, now_ms: u64) -> Option<Exit> {
         let entry = self.entries.remove(key)?;
         if entry.lingering {
@@ -259,7 +278,9 @@ impl Table {
             key: key.to_owned(),
             exit_code,
             cause: match entry.closing.or(entry.ending.map(|ending| ending.cause)) {
-                None | Some(Cause::Itself) => entry.over_memory.map_or(Cause::Itself, |(_, cause)| cause),
+                None | Some(Cause::Itself) => {
+                    entry.over_memory.map_or(Cause::Itself, |(_, cause)| cause)
+                }
                 Some(cause) => cause,
             },
             started_ms: entry.started_ms,
@@ -272,7 +293,8 @@ impl Table {
 
         let handles_sigterm = self.ends.get(key).is_some_and(|end| end.handles_sigterm);
         if let Some(until_ms) = shutdown::doubted_until_ms(&exit, handles_sigterm) {
-            self.doubted.insert(key.to_owned(), DoubtedExit { until_ms, exit, context: entry.context });
+            self.doubted
+                .insert(key.to_owned(), DoubtedExit { until_ms, exit, context: entry.context });
             return None;
         }
         Some(self.publish(exit, entry.context))
@@ -312,7 +334,8 @@ impl Table {
         }
     }
 
-    /// Returns the exit of an attempt whose background processes may stay, and keeps tracking those processes.
+    /// Returns the exit of an attempt whose background processes may stay, and keeps tracking those
+    /// processes.
     pub fn linger(&mut self, key: &str, now_ms: u64) -> Option<Exit> {
         let started_ms = self.entries.get(key)?.started_ms;
         let exit = self.finish(key, 0, now_ms);
@@ -330,7 +353,9 @@ impl Table {
     }
 
     fn tell_end(&mut self, key: &str) {
-        let Some(MainEnd { usage, peak_mib, members, .. }) = self.ends.get(key).cloned() else { return };
+        let Some(MainEnd { usage, peak_mib, members, .. }) = self.ends.get(key).cloned() else {
+            return;
+        };
         let key = key.to_owned();
         if self.tells_peaks {
             self.outbox.push_back(Event::UsedAtMost { key: key.clone(), usage, peak_mib });
@@ -399,13 +424,18 @@ mod tests {
             table.reaped(70, ended(0), 7);
             table.finish("a", 0, 8);
             table.list();
-            let told = table.outbox.iter().filter(|event| matches!(event, Event::Used { .. })).count();
+            let told =
+                table.outbox.iter().filter(|event| matches!(event, Event::Used { .. })).count();
             assert_eq!(told, if tells_usage { 2 } else { 0 });
             table.tells_peaks = true;
             table.list();
-            let told =
-                table.outbox.iter().any(|event| matches!(event, Event::UsedAtMost { peak_mib: 90, .. }));
-            assert!(told && !table.outbox.iter().any(|event| matches!(event, Event::Result { .. })));
+            let told = table
+                .outbox
+                .iter()
+                .any(|event| matches!(event, Event::UsedAtMost { peak_mib: 90, .. }));
+            assert!(
+                told && !table.outbox.iter().any(|event| matches!(event, Event::Result { .. }))
+            );
             table.tells_results = true;
             table.list();
             assert!(table.outbox.iter().any(|event| matches!(event, Event::Result { .. })));

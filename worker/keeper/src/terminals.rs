@@ -1,12 +1,13 @@
-//! Pseudo-terminals of attempts. The keeper holds the master end, so that it survives a restart of the worker. Workers get a copy of the
-//! descriptor through a separate socket, because frames cannot carry descriptors.
+//! Pseudo-terminals of attempts. The keeper holds the master end, so that it survives a restart of
+//! the worker. Workers get a copy of the descriptor through a separate socket, because frames
+//! cannot carry descriptors.
 
 use super::Keeper;
 use super::sockets::socket_path;
 use super::wire::{self, KEY_LENGTH_MAX};
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, recvmsg, sendmsg,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{InputModes, OptionalActions, Winsize, tcgetattr, tcsetattr, tcsetwinsize};
@@ -73,11 +74,13 @@ fn answer(keeper: &Keeper, mut stream: UnixStream) -> Result<(), wire::Error> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
-    sendmsg(&stream, &[IoSlice::new(&[1])], &mut control, SendFlags::NOSIGNAL).map_err(io::Error::from)?;
+    sendmsg(&stream, &[IoSlice::new(&[1])], &mut control, SendFlags::NOSIGNAL)
+        .map_err(io::Error::from)?;
     Ok(())
 }
 
-/// Gets an attempt's terminal from the keeper in `directory`. `None` if the keeper has no terminal for `key` yet. Blocking.
+/// Gets an attempt's terminal from the keeper in `directory`. `None` if the keeper has no terminal
+/// for `key` yet. Blocking.
 pub fn find(directory: &Path, key: &str) -> io::Result<Option<OwnedFd>> {
     let (path, _open) = socket_path(directory, SOCKET)?;
     let mut stream = UnixStream::connect(path)?;

@@ -1,15 +1,17 @@
 //! Finding the processes of an attempt in `/proc`.
 //!
-//! The keeper is a subreaper, so every process of an attempt stays its descendant: `setsid` and a double fork only make the process the
-//! keeper's own child. The search therefore covers only the keeper's descendants, and must decide which attempt owns a re-parented process.
-//! The evidence, strongest first:
+//! The keeper is a subreaper, so every process of an attempt stays its descendant: `setsid` and a
+//! double fork only make the process the keeper's own child. The search therefore covers only the
+//! keeper's descendants, and must decide which attempt owns a re-parented process. The evidence,
+//! strongest first:
 //!
 //! 1. it descends from the attempt's main process;
-//! 2. its control group (`groups`), if it has one, or else the marker variable in its environment (or that of a process
-//!    below it);
+//! 2. its control group (`groups`), if it has one, or else the marker variable in its environment
+//!    (or that of a process below it);
 //! 3. its session or process group is the main process's;
-//! 4. none of these (environment cleared *and* own session): it is a *stray*, and may come from any attempt that
-//!    runs and started before it. When only one such attempt is left, or none, it belongs to that one.
+//! 4. none of these (environment cleared *and* own session): it is a *stray*, and may come from any
+//!    attempt that runs and started before it. When only one such attempt is left, or none, it
+//!    belongs to that one.
 //!
 //! Rule 4 is conservative: a stray never dies while another attempt could own it.
 
@@ -29,7 +31,8 @@ pub struct Process {
     pub parent: u32,
     pub group: u32,
     pub session: u32,
-    /// The start time in clock ticks (10 ms) since boot. Together with the id it identifies a process uniquely.
+    /// The start time in clock ticks (10 ms) since boot. Together with the id it identifies a
+    /// process uniquely.
     pub start_ticks: u64,
 }
 
@@ -40,8 +43,8 @@ pub(super) const TICK_MS: u64 = 10;
 #[derive(Debug, Clone)]
 pub struct Owner {
     pub key: String,
-    /// The main process, which may have exited. `None` during the spawn, when only the marker variable identifies the process, and only
-    /// after `exec`.
+    /// The main process, which may have exited. `None` during the spawn, when only the marker
+    /// variable identifies the process, and only after `exec`.
     pub main: Option<u32>,
     /// When the spawn was requested: a lower bound on the start time.
     pub started_ms: u64,
@@ -61,7 +64,9 @@ pub fn processes() -> BTreeMap<u32, Process> {
         }
     };
     for entry in entries.flatten() {
-        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        let Some(id) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
+            continue;
+        };
         if let Some(process) = read_process(id) {
             found.insert(id, process);
         }
@@ -74,7 +79,8 @@ fn read_process(id: u32) -> Option<Process> {
     parse_stat(&String::from_utf8_lossy(&stat))
 }
 
-/// Parses the fields of `/proc/ID/stat` after the process name, which may itself contain spaces and parentheses.
+/// Parses the fields of `/proc/ID/stat` after the process name, which may itself contain spaces and
+/// parentheses.
 fn parse_stat(stat: &str) -> Option<Process> {
     let mut fields = stat.get(stat.rfind(')')? + 1..)?.split_ascii_whitespace();
     let state = fields.next()?;
@@ -106,14 +112,16 @@ pub fn handles_sigterm(id: u32) -> bool {
     let stat = fs::read(format!("/proc/{id}/stat")).unwrap_or_default();
     let stat = String::from_utf8_lossy(&stat);
     // The mask of caught signals is field 34.
-    let mask = stat.rsplit_once(')').and_then(|(_, fields)| fields.split_ascii_whitespace().nth(31));
+    let mask =
+        stat.rsplit_once(')').and_then(|(_, fields)| fields.split_ascii_whitespace().nth(31));
     mask.and_then(|mask| mask.parse::<u64>().ok()).is_some_and(|mask| mask & SIGTERM_BIT != 0)
 }
 
 /// Whether a process is suspended, and will receive a SIGTERM as soon as it continues.
 pub fn is_suspended_with_sigterm(id: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
-    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+    let field =
+        |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
     field("State:").starts_with('T')
         && u64::from_str_radix(field("ShdPnd:"), 16).is_ok_and(|mask| mask & SIGTERM_BIT != 0)
 }
@@ -123,20 +131,22 @@ pub fn has_children(id: u32) -> bool {
     processes().values().any(|process| process.parent == id)
 }
 
-/// Whether a process belongs to a task of any keeper of this machine; `None` if this process cannot see it.
+/// Whether a process belongs to a task of any keeper of this machine; `None` if this process cannot
+/// see it.
 pub fn is_of_a_task(id: u32) -> Option<bool> {
     const DEPTH_MAX: usize = 64;
     let is_keeper = |id| {
         let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).skip(1).take(2).eq([&b"keeper"[..], b"--dir"])
     };
-    let mut ancestors = std::iter::successors(Some(id), |id| Some(read_process(*id)?.parent)).take(DEPTH_MAX);
+    let mut ancestors =
+        std::iter::successors(Some(id), |id| Some(read_process(*id)?.parent)).take(DEPTH_MAX);
     let is_ours = ancestors.any(is_keeper) || marker(id).is_some();
     read_process(id).map(|_| is_ours)
 }
 
-/// Reads a file in `/proc/ID` that only the process's user may read. Root needs `CAP_SYS_PTRACE` for that, which root in a container lacks;
-/// the file is then read as the process's user.
+/// Reads a file in `/proc/ID` that only the process's user may read. Root needs `CAP_SYS_PTRACE`
+/// for that, which root in a container lacks; the file is then read as the process's user.
 pub fn read_closed(id: u32, name: &str) -> io::Result<Vec<u8>> {
     let directory = format!("/proc/{id}");
     let path = format!("{directory}/{name}");
@@ -153,20 +163,23 @@ pub fn read_closed(id: u32, name: &str) -> io::Result<Vec<u8>> {
 pub fn marker(id: u32) -> Option<String> {
     let environment = read_closed(id, "environ").ok()?;
     let prefix = format!("{MARKER}=");
-    let value = environment.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()))?;
+    let value =
+        environment.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()))?;
     String::from_utf8(value.to_vec()).ok()
 }
 
-/// The processes of each attempt in `owners`, and the stray processes that no attempt can own any longer.
+/// The processes of each attempt in `owners`, and the stray processes that no attempt can own any
+/// longer.
 #[derive(Debug, Default)]
 pub struct Members {
     pub by_key: BTreeMap<String, Vec<(u32, Process)>>,
     pub ownerless: Vec<(u32, Process)>,
 }
 
-/// Attributes every descendant of `keeper` to an attempt. `owners` lists all unfinished attempts, including starting ones. `owners` must be
-/// read *after* `processes`, so that it has the owner of every process found. `marker_of` reads the attempt key from a process's control
-/// group or environment.
+/// Attributes every descendant of `keeper` to an attempt. `owners` lists all unfinished attempts,
+/// including starting ones. `owners` must be read *after* `processes`, so that it has the owner of
+/// every process found. `marker_of` reads the attempt key from a process's control group or
+/// environment.
 pub fn attribute(
     keeper: u32,
     processes: &BTreeMap<u32, Process>,
@@ -183,17 +196,21 @@ pub fn attribute(
         let key = by_main
             .get(root)
             .map(|owner| owner.key.clone())
-            .or_else(|| tree.iter().find_map(|id| marker_of(*id).filter(|key| keys.contains(key.as_str()))))
+            .or_else(|| {
+                tree.iter().find_map(|id| marker_of(*id).filter(|key| keys.contains(key.as_str())))
+            })
             .or_else(|| {
                 tree.iter().filter_map(|id| processes.get(id)).find_map(|process| {
-                    let owner = by_main.get(&process.session).or_else(|| by_main.get(&process.group))?;
+                    let owner =
+                        by_main.get(&process.session).or_else(|| by_main.get(&process.group))?;
                     Some(owner.key.clone())
                 })
             });
         let tree = tree.into_iter().filter_map(|id| Some((id, processes.get(&id)?.clone())));
         let key = key.or_else(|| {
             let started_ms = processes.get(root)?.start_ticks * TICK_MS;
-            let mut possible = owners.iter().filter(|owner| owner.started_ms <= started_ms + 2 * TICK_MS);
+            let mut possible =
+                owners.iter().filter(|owner| owner.started_ms <= started_ms + 2 * TICK_MS);
             match (possible.next(), possible.next()) {
                 (Some(only), None) => Some(only.key.clone()),
                 (Some(_), Some(_)) => Some(String::new()),
@@ -228,15 +245,15 @@ fn subtree(root: u32, children: &BTreeMap<u32, Vec<u32>>) -> Vec<u32> {
     found
 }
 
-/// Signals a process, safe against id reuse: a pidfd pins the id, and the start time proves that the process is the same. Returns whether
-/// the process existed.
+/// Signals a process, safe against id reuse: a pidfd pins the id, and the start time proves that
+/// the process is the same. Returns whether the process existed.
 pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
     let Some(pid) = i32::try_from(id).ok().and_then(Pid::from_raw) else { return false };
     let descriptor = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(descriptor) => Some(descriptor),
         Err(Errno::SRCH) => return false,
-        // Linux before 5.3 has no pidfds, and some containers refuse them. The bare id is safe unless it is reused between the next two
-        // lines.
+        // Linux before 5.3 has no pidfds, and some containers refuse them. The bare id is safe
+        // unless it is reused between the next two lines.
         Err(_) => None,
     };
     let same = read_process(id).is_some_and(|now| now.start_ticks == process.start_ticks);
@@ -246,16 +263,18 @@ pub fn signal(id: u32, process: &Process, signal: Signal) -> bool {
     }
 }
 
-/// Kills the processes that an earlier keeper of this directory left: its recorded main processes, and processes whose marker starts with
-/// `prefix`. They do not descend from this keeper.
+/// Kills the processes that an earlier keeper of this directory left: its recorded main processes,
+/// and processes whose marker starts with `prefix`. They do not descend from this keeper.
 pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
     let mut killed = 0;
     let mut sessions = BTreeSet::new();
     // Repeat the search, because a process may fork during a round.
     for _ in 0..50 {
         let processes = processes();
-        let is_main = |(id, process): &(&u32, &Process)| mains.iter().any(|main| main.is(**id, process));
-        // Session ids stay valid across rounds: the kernel does not reuse an id while its session has processes.
+        let is_main =
+            |(id, process): &(&u32, &Process)| mains.iter().any(|main| main.is(**id, process));
+        // Session ids stay valid across rounds: the kernel does not reuse an id while its session
+        // has processes.
         sessions.extend(processes.iter().filter(is_main).map(|(id, _)| *id));
         let is_marked = |id| marker(id).is_some_and(|value| value.starts_with(prefix));
         let left = left_behind(std::process::id(), &processes, &sessions, is_marked);
@@ -263,15 +282,17 @@ pub fn kill_left(prefix: &str, mains: &[Main]) -> usize {
             break;
         }
         for id in left {
-            killed +=
-                usize::from(processes.get(&id).is_some_and(|process| signal(id, process, Signal::KILL)));
+            killed += usize::from(
+                processes.get(&id).is_some_and(|process| signal(id, process, Signal::KILL)),
+            );
         }
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     killed
 }
 
-/// Processes that are marked, or belong to one of these sessions or process groups, and their descendants. Excludes `own`.
+/// Processes that are marked, or belong to one of these sessions or process groups, and their
+/// descendants. Excludes `own`.
 fn left_behind(
     own: u32,
     processes: &BTreeMap<u32, Process>,
@@ -305,7 +326,8 @@ mod tests {
     /// Stands for the main process of an attempt that is being started.
     const STARTING: u32 = 0;
 
-    /// Takes `(id, parent, session, start in ms, marker)` of each process, and checks which attempt owns it.
+    /// Takes `(id, parent, session, start in ms, marker)` of each process, and checks which attempt
+    /// owns it.
     fn check(
         rows: &[(u32, u32, u32, u64, &str)],
         owners: &[(&str, u32, u64)],
@@ -333,8 +355,10 @@ mod tests {
         };
         let members = attribute(KEEPER, &processes, &owners, marker);
         let ids = |list: &[(u32, Process)]| list.iter().map(|(id, _)| *id).collect::<Vec<_>>();
-        let found: Vec<(&str, Vec<u32>)> = members.by_key.iter().map(|(k, v)| (k.as_str(), ids(v))).collect();
-        let expected: Vec<(&str, Vec<u32>)> = expected.iter().map(|(k, v)| (*k, v.to_vec())).collect();
+        let found: Vec<(&str, Vec<u32>)> =
+            members.by_key.iter().map(|(k, v)| (k.as_str(), ids(v))).collect();
+        let expected: Vec<(&str, Vec<u32>)> =
+            expected.iter().map(|(k, v)| (*k, v.to_vec())).collect();
         assert_eq!(found, expected);
         assert_eq!(ids(&members.ownerless), ownerless);
     }
@@ -342,7 +366,12 @@ mod tests {
     #[test]
     fn a_tree_belongs_to_its_main_process_and_others_to_nobody() {
         check(
-            &[(1, 0, 1, 0, "A"), (10, KEEPER, 10, 500, ""), (11, 10, 10, 600, ""), (12, 11, 12, 600, "")],
+            &[
+                (1, 0, 1, 0, "A"),
+                (10, KEEPER, 10, 500, ""),
+                (11, 10, 10, 600, ""),
+                (12, 11, 12, 600, ""),
+            ],
             &[("A", 10, 500)],
             &[("A", &[10, 11, 12])],
             &[],
@@ -357,7 +386,8 @@ mod tests {
                 (20, KEEPER, 20, 500, "B"),
                 // This process has its own session, but still has the marker.
                 (30, KEEPER, 30, 700, "B"),
-                // This process has lost the marker, but is still in the session of C, whose main process is gone.
+                // This process has lost the marker, but is still in the session of C, whose main
+                // process is gone.
                 (31, KEEPER, 40, 700, ""),
                 // Only a descendant has the marker.
                 (32, KEEPER, 32, 700, ""),
@@ -374,7 +404,8 @@ mod tests {
         let process = |parent, session| Process { parent, group: session, session, start_ticks: 5 };
         let processes = BTreeMap::from([
             (1, process(0, 1)),
-            // A main process, its child in a separate session, and an orphan in the main process's session.
+            // A main process, its child in a separate session, and an orphan in the main process's
+            // session.
             (10, process(1, 10)),
             (11, process(10, 11)),
             (12, process(1, 10)),

@@ -1,7 +1,8 @@
 //! Closes the mount namespaces of ended attempts in the background.
 //!
-//! Whoever releases an overlay last waits until its whole disk is synced. That must be neither the task's process nor a thread that holds
-//! the keeper's lock. Namespaces are closed in groups, so that one sync does the work for all.
+//! Whoever releases an overlay last waits until its whole disk is synced. That must be neither the
+//! task's process nor a thread that holds the keeper's lock. Namespaces are closed in groups, so
+//! that one sync does the work for all.
 
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
@@ -48,7 +49,8 @@ impl Drop for DeferredUnmount {
     }
 }
 
-/// `close` frees its descriptor before it waits for the disk, so one thread for each namespace keeps the descriptors few.
+/// `close` frees its descriptor before it waits for the disk, so one thread for each namespace
+/// keeps the descriptors few.
 fn close_collected() {
     let group = std::mem::take(&mut *COLLECTED.lock());
     for namespace in group {
@@ -62,7 +64,11 @@ fn close_collected() {
 }
 
 fn in_background(work: impl FnOnce() + Send + 'static) {
-    if let Err(error) = thread::Builder::new().name("unmount".into()).stack_size(STACK_BYTES).spawn(work) {
-        super::say(&format!("the mounts of an ended task stay longer, as no thread can be added: {error}"));
+    if let Err(error) =
+        thread::Builder::new().name("unmount".into()).stack_size(STACK_BYTES).spawn(work)
+    {
+        super::say(&format!(
+            "the mounts of an ended task stay longer, as no thread can be added: {error}"
+        ));
     }
 }

@@ -1,4 +1,5 @@
-//! The Unix users that attempts run as, and how one thread takes their file permissions for a while.
+//! The Unix users that attempts run as, and how one thread takes their file permissions for a
+//! while.
 
 use rustix::process::{Gid, Uid, getegid, getgroups};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -20,18 +21,24 @@ pub const POOL_IDS_FIRST: u32 = 0x7000_0000;
 /// The mask of the bits that vary within the id range for pools' users and groups.
 pub const POOL_IDS_MASK: u32 = 0x0fff_ffff;
 
-/// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give such ids to people, too.
+/// Whether this id lies in the range of pools' users and groups. Active Directory and FreeIPA give
+/// such ids to people, too.
 pub fn is_pool_id(id: u32) -> bool {
     id & !POOL_IDS_MASK == POOL_IDS_FIRST
 }
 
-/// Runs `work` with a user's file permissions. Only this thread changes its ids, and only for the call.
+/// Runs `work` with a user's file permissions. Only this thread changes its ids, and only for the
+/// call.
 pub fn acting_as<T>(credentials: Credentials, work: impl FnOnce() -> T) -> io::Result<T> {
     acting_in(credentials, &[], work)
 }
 
 /// Like [`acting_as`], with supplementary groups.
-pub fn acting_in<T>(credentials: Credentials, groups: &[u32], work: impl FnOnce() -> T) -> io::Result<T> {
+pub fn acting_in<T>(
+    credentials: Credentials,
+    groups: &[u32],
+    work: impl FnOnce() -> T,
+) -> io::Result<T> {
     let _guard = RootGuard::become_user(credentials, groups)?;
     Ok(work())
 }

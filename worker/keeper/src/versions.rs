@@ -1,7 +1,8 @@
 //! Lets a keeper and a worker of different builds work together.
 //!
-//! A keeper outlives an upgrade of its worker until its host is idle, and a worker may be downgraded. So a worker sends a released keeper
-//! the requests of that release, and a keeper reads the requests of all releases.
+//! A keeper outlives an upgrade of its worker until its host is idle, and a worker may be
+//! downgraded. So a worker sends a released keeper the requests of that release, and a keeper reads
+//! the requests of all releases.
 //!
 //! | release | added the request | for |
 //! |---|---|---|

@@ -1,8 +1,9 @@
 //! The warden thread: enforces deadlines, ends attempts, and shuts the keeper down.
 //!
-//! To end an attempt, the warden sends SIGTERM (and SIGCONT, for stopped processes) to all its processes and waits for the grace period. It
-//! then sends SIGKILL until two searches in a row find no process. One search is not enough: it reads the processes one by one, and can
-//! miss a process that forks and exits during the search.
+//! To end an attempt, the warden sends SIGTERM (and SIGCONT, for stopped processes) to all its
+//! processes and waits for the grace period. It then sends SIGKILL until two searches in a row find
+//! no process. One search is not enough: it reads the processes one by one, and can miss a process
+//! that forks and exits during the search.
 
 use super::exits::LEFTOVER_GRACE_MS;
 use super::shutdown::Shutdown;
@@ -17,10 +18,11 @@ use std::time::Duration;
 
 /// Longest pause between checks of the clock and the directory.
 const ROUND_MAX_MS: u64 = 1_000;
-/// The time between SIGTERM and SIGKILL when the host's lease expires. It is short, because the leader waits only a further tenth of a
-/// lease plus a second.
+/// The time between SIGTERM and SIGKILL when the host's lease expires. It is short, because the
+/// leader waits only a further tenth of a lease plus a second.
 const DEADLINE_GRACE_MS: u64 = 200;
-/// A process that survives SIGKILL this long is stuck in the kernel; the attempt's exit is then reported with a count of survivors.
+/// A process that survives SIGKILL this long is stuck in the kernel; the attempt's exit is then
+/// reported with a count of survivors.
 const UNKILLABLE_AFTER_MS: u64 = 10_000;
 /// The shutdown of a keeper that has lost its directory or its worker.
 const UNATTENDED: Shutdown = Shutdown::OfKeeper { grace_ms: LEFTOVER_GRACE_MS };
@@ -36,7 +38,8 @@ pub(super) fn owners(table: &Table) -> Vec<tree::Owner> {
 }
 
 pub(super) fn run(keeper: &Arc<Keeper>) {
-    // For each attempt, the number of consecutive searches that found no process after its main process exited.
+    // For each attempt, the number of consecutive searches that found no process after its main
+    // process exited.
     let mut clean: BTreeMap<String, u32> = BTreeMap::new();
     let mut pause_ms = 1;
     loop {
@@ -67,7 +70,8 @@ pub(super) fn run(keeper: &Arc<Keeper>) {
             // A past deadline has already been handled, so wait a full round instead of spinning.
             let deadline_ms = state.table.deadline_ms.filter(|at_ms| *at_ms > now_ms);
             let due = deadline_ms.into_iter().chain(state.table.next_doubt_ms());
-            let wait_ms = due.map(|at_ms| at_ms.saturating_sub(now_ms)).fold(ROUND_MAX_MS, u64::min);
+            let wait_ms =
+                due.map(|at_ms| at_ms.saturating_sub(now_ms)).fold(ROUND_MAX_MS, u64::min);
             keeper.warden.wait_for(&mut state, Duration::from_millis(wait_ms));
             continue;
         }
@@ -105,7 +109,9 @@ fn begin_endings(state: &mut State, now_ms: u64) {
         // The lease's deadline ends only attempts, not the background processes of a start task.
         let is_spared = |entry: &Entry| {
             entry.lingering
-                || entry.spared_until_ms.is_some_and(|until_ms| table.connected || now_ms < until_ms)
+                || entry
+                    .spared_until_ms
+                    .is_some_and(|until_ms| table.connected || now_ms < until_ms)
         };
         let fenced = table.entries.iter().filter(|(_, entry)| !is_spared(entry));
         for key in fenced.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -126,14 +132,21 @@ fn begin_endings(state: &mut State, now_ms: u64) {
     }
 }
 
-/// Whether the keeper has nothing to keep, and no worker has been connected for the length of a lease.
+/// Whether the keeper has nothing to keep, and no worker has been connected for the length of a
+/// lease.
 fn abandoned(table: &Table, now_ms: u64) -> bool {
     let is_alone = !table.connected && now_ms > table.alone_since_ms.saturating_add(table.lease_ms);
     is_alone && table.is_idle() && table.awaited.is_empty()
 }
 
 /// Sends the signals that are due to an attempt's processes.
-fn step(keeper: &Keeper, state: &mut State, key: &str, found: &[(u32, tree::Process)], now_ms: u64) {
+fn step(
+    keeper: &Keeper,
+    state: &mut State,
+    key: &str,
+    found: &[(u32, tree::Process)],
+    now_ms: u64,
+) {
     let Some(Entry { ending: Some(ending), main, .. }) = state.table.entries.get_mut(key) else {
         return;
     };
@@ -144,7 +157,8 @@ fn step(keeper: &Keeper, state: &mut State, key: &str, found: &[(u32, tree::Proc
     };
     match ending.asked_ms {
         None => {
-            // The main process of a subtask is suspended, so it outlasts a SIGTERM that has ended the rest of the subtask.
+            // The main process of a subtask is suspended, so it outlasts a SIGTERM that has ended
+            // the rest of the subtask.
             let is_request = ending.cause == Cause::Asked && state.table.shutdown.is_none();
             if is_request && main.is_some_and(tree::is_suspended_with_sigterm) {
                 ending.cause = Cause::Itself;

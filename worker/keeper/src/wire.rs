@@ -1,11 +1,14 @@
 //! The protocol between a worker and its keeper, over a Unix socket.
 //!
-//! **Frozen.** A newer worker talks to the keeper that an older build started, so this protocol has its own version and only grows at the
-//! end of its enums. A keeper that reads an unknown request drops the connection and keeps its processes. The keeper knows nothing of jobs and
-//! tasks: an attempt is a `key` (a short text) and a `context` (bytes that only the worker understands, handed back after a restart).
+//! **Frozen.** A newer worker talks to the keeper that an older build started, so this protocol has
+//! its own version and only grows at the end of its enums. A keeper that reads an unknown request
+//! drops the connection and keeps its processes. The keeper knows nothing of jobs and tasks: an
+//! attempt is a `key` (a short text) and a `context` (bytes that only the worker understands,
+//! handed back after a restart).
 //!
-//! A frame is a 32-bit little-endian length and that many bytes, the codec's encoding of a *batch* of messages.
-//! Times are milliseconds of `CLOCK_BOOTTIME`, which both sides read and which counts on while a machine sleeps.
+//! A frame is a 32-bit little-endian length and that many bytes, the codec's encoding of a *batch*
+//! of messages. Times are milliseconds of `CLOCK_BOOTTIME`, which both sides read and which counts
+//! on while a machine sleeps.
 
 use super::process::{self, ProcessSpec};
 use lote_types::protocol::codec;
@@ -37,24 +40,29 @@ pub enum Request {
     Hello,
     /// Start the main process of an attempt.
     Start(#[serde(with = "process::encoding")] Box<ProcessSpec>),
-    /// Send one signal to every process of an attempt. A negated number targets only the main process; older keepers ignore it.
+    /// Send one signal to every process of an attempt. A negated number targets only the main
+    /// process; older keepers ignore it.
     Signal { key: String, signal: i32 },
     /// End an attempt's processes: SIGTERM, `grace_ms`, SIGKILL until none is left.
     End { key: String, grace_ms: u64 },
     /// List all tracked attempts; answered by [`Event::Listing`].
     List,
-    /// Every attempt is killed when `CLOCK_BOOTTIME` reaches `at_ms`; a later request replaces an earlier one.
-    /// `lease_ms` is also how long the keeper outlives its last connection while nothing runs.
+    /// Every attempt is killed when `CLOCK_BOOTTIME` reaches `at_ms`; a later request replaces an
+    /// earlier one. `lease_ms` is also how long the keeper outlives its last connection while
+    /// nothing runs.
     Deadline { at_ms: u64, lease_ms: u64 },
-    /// The exit of this attempt need not be kept any longer. In a greeting, the key names a feature instead.
+    /// The exit of this attempt need not be kept any longer. In a greeting, the key names a feature
+    /// instead.
     Acknowledge { key: String },
     /// End all attempts with this grace period, then exit.
     Shutdown { grace_ms: u64 },
-    /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have said [`Event::KnowsStart`].
+    /// Sets the cores for attempts without reserved cores; empty = all. Only for keepers that have
+    /// said [`Event::KnowsStart`].
     ShareCores(Vec<u32>),
 }
 
-/// A feature probe: a worker acknowledges this key after its `Hello` request to ask for [`Event::KnowsMore`]. Older keepers ignore it.
+/// A feature probe: a worker acknowledges this key after its `Hello` request to ask for
+/// [`Event::KnowsMore`]. Older keepers ignore it.
 pub const MORE: &str = "more";
 /// The feature probe for [`Event::KnowsTerms`].
 pub const TERMS: &str = "terms";
@@ -70,7 +78,8 @@ pub const START: &str = "start";
 pub enum Cause {
     /// The attempt's main process exited on its own.
     Itself,
-    /// The attempt was ended by [`Request::End`], [`Request::Shutdown`] or the shutdown of the machine.
+    /// The attempt was ended by [`Request::End`], [`Request::Shutdown`] or the shutdown of the
+    /// machine.
     Asked,
     /// The deadline of the host's lease passed.
     Deadline,
@@ -112,7 +121,8 @@ pub struct Running {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// Answer to [`Request::Hello`]. `boot` is a random id, chosen when this keeper started with nothing running.
+    /// Answer to [`Request::Hello`]. `boot` is a random id, chosen when this keeper started with
+    /// nothing running.
     Hello {
         boot: u64,
         process: u32,
@@ -123,15 +133,17 @@ pub enum Event {
         message: String,
     },
     Exited(Exit),
-    /// All running attempts and unacknowledged exits. An exit comes with its context if this keeper started the attempt.
+    /// All running attempts and unacknowledged exits. An exit comes with its context if this keeper
+    /// started the attempt.
     Listing {
         running: Vec<Running>,
         exited: Vec<(Exit, Vec<u8>)>,
     },
     /// The last event before the keeper exits.
     Bye,
-    /// An attempt's resource usage, sent before its exit and before a listing that contains the exit. Workers opt in by acknowledging
-    /// [`NOTHING`] after their `Hello` request, which older keepers ignore.
+    /// An attempt's resource usage, sent before its exit and before a listing that contains the
+    /// exit. Workers opt in by acknowledging [`NOTHING`] after their `Hello` request, which older
+    /// keepers ignore.
     Used {
         key: String,
         usage: Usage,
@@ -140,8 +152,8 @@ pub enum Event {
     KnowsMore,
     /// This keeper supports a memory limit, cores and supplementary groups.
     KnowsTerms,
-    /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to measure). Only for workers that
-    /// acknowledge [`PEAKS`] after their `Hello` request.
+    /// Replaces [`Event::Used`], and adds the peak memory of the largest process (0: too small to
+    /// measure). Only for workers that acknowledge [`PEAKS`] after their `Hello` request.
     UsedAtMost {
         key: String,
         usage: Usage,
@@ -151,8 +163,9 @@ pub enum Event {
     KnowsBounds,
     /// This keeper supports terminals.
     KnowsTerminals,
-    /// Further properties of an attempt's result, as a JSON object; not sent if there are none. Comes after [`Event::Used`]. Only for
-    /// workers that acknowledge [`RESULTS`] after their `Hello` request. New properties need no new event type.
+    /// Further properties of an attempt's result, as a JSON object; not sent if there are none.
+    /// Comes after [`Event::Used`]. Only for workers that acknowledge [`RESULTS`] after their
+    /// `Hello` request. New properties need no new event type.
     Result {
         key: String,
         members: String,
@@ -161,8 +174,9 @@ pub enum Event {
     KnowsStart(u32),
     /// The control group features that this keeper can use; sent after [`Event::KnowsStart`].
     KnowsGroups(GroupSupport),
-    /// The machine shuts down, so the keeper ends all attempts and exits. Comes before their exits, and before a listing. Only for workers
-    /// that acknowledge [`SHUTDOWNS`] after their `Hello` request.
+    /// The machine shuts down, so the keeper ends all attempts and exits. Comes before their exits,
+    /// and before a listing. Only for workers that acknowledge [`SHUTDOWNS`] after their `Hello`
+    /// request.
     ShuttingDown,
 }
 
@@ -319,6 +333,9 @@ mod tests {
         );
         assert_eq!(read_frame::<Request>(&mut &bytes[..bytes.len() - 1]).unwrap(), None);
         assert_eq!(read_frame::<Request>(&mut &[][..]).unwrap(), None);
-        assert!(matches!(read_frame::<Request>(&mut &[255, 255, 255, 255, 0][..]), Err(Error::TooLarge(_))));
+        assert!(matches!(
+            read_frame::<Request>(&mut &[255, 255, 255, 255, 0][..]),
+            Err(Error::TooLarge(_))
+        ));
     }
 }

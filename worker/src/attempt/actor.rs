@@ -1,8 +1,10 @@
-//! The actor that runs one attempt: carries out the effects of [`AttemptMachine`] and feeds the results back.
+//! The actor that runs one attempt: carries out the effects of [`AttemptMachine`] and feeds the
+//! results back.
 //!
-//! Each attempt has one actor, on the host's own thread. Disk work goes to the blocking pool; transfers are futures. Every step runs under
-//! `catch_unwind`, so a panic only ends this attempt, as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is
-//! stored with the keeper.
+//! Each attempt has one actor, on the host's own thread. Disk work goes to the blocking pool;
+//! transfers are futures. Every step runs under `catch_unwind`, so a panic only ends this attempt,
+//! as `Lost`. Data that must survive a restart of the worker ([`SavedAttempt`]) is stored with the
+//! keeper.
 
 mod admission;
 mod ending;
@@ -30,12 +32,13 @@ use crate::users::rights::Owner;
 use crate::users::{TaskUsers, User, group_of};
 use actix::dev::ToEnvelope;
 use actix::{
-    Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture,
+    Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle,
+    WrapFuture,
 };
 use futures::FutureExt;
 use lote_shared::model::{
-    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, Others, OutputFile, OutputTo, Producer,
-    ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
+    Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, Others, OutputFile, OutputTo,
+    Producer, ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
 };
 use lote_shared::protocol::host::{KillReason, Part};
 use lote_shared::spec::StartTask;
@@ -91,9 +94,11 @@ pub struct Done {
     pub name: AttemptName,
     pub outcome: AttemptOutcome,
     pub survivors: u32,
-    /// The output line that explains the attempt's failure; no text if the outcome already names the reason.
+    /// The output line that explains the attempt's failure; no text if the outcome already names
+    /// the reason.
     pub said: Option<String>,
-    /// The final properties of the attempt's result. The node reports them before it reports the attempt's end.
+    /// The final properties of the attempt's result. The node reports them before it reports the
+    /// attempt's end.
     pub result: Option<Others>,
 }
 
@@ -122,7 +127,10 @@ impl AttemptRecipients {
         A: Handler<Done> + Handler<Progress>,
         A::Context: ToEnvelope<A, Done> + ToEnvelope<A, Progress>,
     {
-        AttemptRecipients { done: address.clone().recipient(), progress: address.clone().recipient() }
+        AttemptRecipients {
+            done: address.clone().recipient(),
+            progress: address.clone().recipient(),
+        }
     }
 }
 
@@ -139,7 +147,8 @@ pub struct AttemptActor {
     name: AttemptName,
     started: Now,
     directories: TaskLayout,
-    /// The user that the attempt runs as (`None`: the worker's user), or why that user cannot be used.
+    /// The user that the attempt runs as (`None`: the worker's user), or why that user cannot be
+    /// used.
     user: Result<Option<User>, FailureInfo>,
     parent: AttemptRecipients,
     /// The machine resources reserved for the attempt, if it takes a slot.
@@ -165,7 +174,8 @@ pub struct AttemptActor {
 }
 
 impl AttemptActor {
-    /// Creates the actor for a new attempt; `None` if the job or task id is not a valid directory name.
+    /// Creates the actor for a new attempt; `None` if the job or task id is not a valid directory
+    /// name.
     pub fn new(
         host: Arc<HostContext>,
         node: Arc<NodeContext>,
@@ -175,12 +185,15 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let (machine, first) = AttemptMachine::start(plan(&host, &subject), started.ms);
         let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, first)?;
-        actor.take_seat(|machine, holder, launch| Some(machine.seat(holder, &launch.grant.resources)));
+        actor.take_seat(|machine, holder, launch| {
+            Some(machine.seat(holder, &launch.grant.resources))
+        });
         actor.plan_admission();
         Some(actor)
     }
 
-    /// Creates the actor for an attempt whose process survived a restart of the worker under the keeper.
+    /// Creates the actor for an attempt whose process survived a restart of the worker under the
+    /// keeper.
     pub fn adopt(
         host: Arc<HostContext>,
         node: Arc<NodeContext>,
@@ -189,8 +202,11 @@ impl AttemptActor {
         parent: AttemptRecipients,
     ) -> Option<AttemptActor> {
         let machine = AttemptMachine::adopt(plan(&host, &subject), started.ms, host.clock.now().ms);
-        let mut actor = AttemptActor::build(host, node, subject, started, parent, machine, Effects::new())?;
-        actor.take_seat(|machine, holder, launch| machine.seat_again(holder, &launch.spec.environment));
+        let mut actor =
+            AttemptActor::build(host, node, subject, started, parent, machine, Effects::new())?;
+        actor.take_seat(|machine, holder, launch| {
+            machine.seat_again(holder, &launch.spec.environment)
+        });
         actor.adopt_epilog();
         Some(actor)
     }
@@ -206,7 +222,8 @@ impl AttemptActor {
     ) -> Option<AttemptActor> {
         let (name, directories) = match &subject {
             AttemptSubject::Task(work) => {
-                let directories = node.layout.task(&work.job.job_id, work.launch.spec.id.as_str())?;
+                let directories =
+                    node.layout.task(&work.job.job_id, work.launch.spec.id.as_str())?;
                 (AttemptName::Task(work.launch.attempt), directories)
             }
             AttemptSubject::Start { run, .. } => (AttemptName::Start(*run), node.layout.startup()),
@@ -261,8 +278,8 @@ impl AttemptActor {
         }
     }
 
-    /// Passes an input to the state machine. After a failure it first examines the attempt's files, on another thread, because opening a
-    /// task's file may block.
+    /// Passes an input to the state machine. After a failure it first examines the attempt's files,
+    /// on another thread, because opening a task's file may block.
     fn hear(&mut self, input: Input, ctx: &mut Context<Self>) {
         if let Input::Kill(reason) = input {
             self.killed = Some(reason);
@@ -305,7 +322,8 @@ impl AttemptActor {
             if !matches!(input, Input::NoRoom { .. }) {
                 return actor.step(input, ctx);
             }
-            // The task will rerun elsewhere or later, so delete its files here to free disk space for other tasks.
+            // The task will rerun elsewhere or later, so delete its files here to free disk space
+            // for other tasks.
             let directories = actor.directories.clone();
             let cleared = tokio::task::spawn_blocking(move || directories::clear(&directories));
             ctx.spawn(cleared.into_actor(actor).map(|_, actor, ctx| actor.step(input, ctx)));
@@ -325,9 +343,14 @@ impl AttemptActor {
     }
 
     fn crash(&mut self, fault: &str, ctx: &mut Context<Self>) {
-        tracing::error!(attempt = self.key(), fault, "an attempt's actor failed; ending the attempt as lost");
+        tracing::error!(
+            attempt = self.key(),
+            fault,
+            "an attempt's actor failed; ending the attempt as lost"
+        );
         self.host.ask_keeper(Request::End { key: self.key(), grace_ms: 0 });
-        let outcome = AttemptOutcome::Lost { reason: format!("fault of the node software: {fault}") };
+        let outcome =
+            AttemptOutcome::Lost { reason: format!("fault of the node software: {fault}") };
         self.finish(outcome, 0, ctx);
     }
 
@@ -400,7 +423,9 @@ impl AttemptActor {
     /// The user's files to which the attempt's output is redirected, if any.
     fn output_to(&self) -> Option<OutputTo> {
         let to = match &self.subject {
-            AttemptSubject::Task(work) if !matches!(work.launch.part, Part::Coordination { .. }) => {
+            AttemptSubject::Task(work)
+                if !matches!(work.launch.part, Part::Coordination { .. }) =>
+            {
                 work.launch.spec.output_to()
             }
             _ => None,
@@ -421,7 +446,8 @@ impl AttemptActor {
     }
 
     fn upload_retries(&self) -> super::transfer::Retries {
-        let patience = if self.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
+        let patience =
+            if self.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
         super::transfer::Retries { patience, ..self.host.retries }
     }
 
@@ -443,8 +469,9 @@ impl AttemptActor {
         self.container().is_some()
     }
 
-    /// The credentials of the attempt's process; `None` if it runs as the worker's user. A container runtime always runs as the worker's
-    /// user, and the image decides the user of the command.
+    /// The credentials of the attempt's process; `None` if it runs as the worker's user. A
+    /// container runtime always runs as the worker's user, and the image decides the user of the
+    /// command.
     fn credentials(&self) -> Option<Credentials> {
         let user = self.user.as_ref().ok()?.as_ref()?;
         (!self.is_in_container()).then_some(user.credentials)
@@ -455,14 +482,16 @@ impl AttemptActor {
         // A job's tasks must be able to read the files that its preparation task wrote.
         let is_open = !matches!(&self.subject, AttemptSubject::Task(work) if !work.is_chore());
         match self.credentials() {
-            Some(credentials) => Some(Owner::of_process(credentials, is_open.then(|| self.job_group()))),
+            Some(credentials) => {
+                Some(Owner::of_process(credentials, is_open.then(|| self.job_group())))
+            }
             None if self.host.task_users == TaskUsers::Worker => None,
             None => Some(Owner::of_container(self.job_group())),
         }
     }
 
-    /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's group, because all jobs use the start
-    /// task's files.
+    /// Returns the job's Unix group ([`TaskUsers::group_of_job`]). A start task gets the pool's
+    /// group, because all jobs use the start task's files.
     fn job_group(&self) -> u32 {
         match &self.subject {
             AttemptSubject::Task(_) => {
@@ -472,7 +501,8 @@ impl AttemptActor {
         }
     }
 
-    /// The folder and group for the job owner's private packages. `None` if there are no such packages or access cannot be restricted.
+    /// The folder and group for the job owner's private packages. `None` if there are no such
+    /// packages or access cannot be restricted.
     fn private_packages(&self) -> Option<(PathBuf, u32)> {
         let is_private = |file: &&ResourceFile| {
             matches!(file.source, ResourceSource::Package { .. }) && !file.file_path.is_empty()
@@ -499,10 +529,15 @@ impl AttemptActor {
 
     fn output_files(&self, indices: &[usize]) -> Vec<OutputFile> {
         let AttemptSubject::Task(work) = &self.subject else { return Vec::new() };
-        indices.iter().filter_map(|index| work.launch.spec.output_files.get(*index)).cloned().collect()
+        indices
+            .iter()
+            .filter_map(|index| work.launch.spec.output_files.get(*index))
+            .cloned()
+            .collect()
     }
 
-    /// Spawns `work` and passes its result to the state machine as an input. A panic in `work` ends the attempt.
+    /// Spawns `work` and passes its result to the state machine as an input. A panic in `work` ends
+    /// the attempt.
     fn spawn_step<T: 'static>(
         &self,
         work: impl Future<Output = Result<T, String>> + 'static,
@@ -527,7 +562,9 @@ impl AttemptActor {
         let Some(at) = self.machine.next_tick_ms() else { return };
         let wait_ms = at.saturating_sub(self.host.clock.now().ms);
         self.tick =
-            Some(ctx.run_later(Duration::from_millis(wait_ms), |actor, ctx| actor.step(Input::Tick, ctx)));
+            Some(ctx.run_later(Duration::from_millis(wait_ms), |actor, ctx| {
+                actor.step(Input::Tick, ctx)
+            }));
     }
 }
 
@@ -567,7 +604,8 @@ fn plan(host: &HostContext, subject: &AttemptSubject) -> Plan {
     }
 }
 
-/// Returns the warning signal to send before the task's time limit, if configured. Coordination commands get none.
+/// Returns the warning signal to send before the task's time limit, if configured. Coordination
+/// commands get none.
 fn warning(work: &Work) -> Option<WarnBefore> {
     let is_own_command = !matches!(work.launch.part, Part::Coordination { .. });
     WarnBefore::of(&work.launch.spec.others).filter(|_| is_own_command)
@@ -585,12 +623,14 @@ impl Actor for AttemptActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         let first = std::mem::take(&mut self.first);
         if self.seat.as_ref().is_some_and(|seat| seat.lacks_gpus) {
-            // Report the attempt as lost: the leader assigned the task before it learnt that a GPU had failed.
+            // Report the attempt as lost: the leader assigned the task before it learnt that a GPU
+            // had failed.
             let reason = "a GPU of its machine, or the driver, has failed".to_owned();
             return self.finish(AttemptOutcome::Lost { reason }, 0, ctx);
         }
         if first.is_empty() {
-            // Resume polling: an adopted attempt may have written its marker file before the worker restarted.
+            // Resume polling: an adopted attempt may have written its marker file before the worker
+            // restarted.
             self.watch_mark(ctx);
             self.watch_container(ctx);
             self.watch_terminal();
@@ -603,14 +643,22 @@ impl Actor for AttemptActor {
             tracing::info!(job = %work.job.job_id, task = %work.launch.spec.id, restarts, "a task starts again because {cause}");
         }
         match self.subject.identity() {
-            UserIdentity::Person(person) if !person.is_root() && self.user.is_ok() && !first.is_empty() => {
+            UserIdentity::Person(person)
+                if !person.is_root() && self.user.is_ok() && !first.is_empty() =>
+            {
                 let host = Arc::clone(&self.host);
                 let person = person.clone();
                 let found = async move { host.people.here(&person).await };
                 ctx.spawn(found.into_actor(self).map(move |found, actor, ctx| {
                     actor.user = found.and_then(|person| {
-                        let who = (&UserIdentity::Person(Box::new(person)), actor.subject.job_owner());
-                        actor.host.task_users.in_job(actor.host.serves_root, who, &actor.node.grant, None)
+                        let who =
+                            (&UserIdentity::Person(Box::new(person)), actor.subject.job_owner());
+                        actor.host.task_users.in_job(
+                            actor.host.serves_root,
+                            who,
+                            &actor.node.grant,
+                            None,
+                        )
                     });
                     actor.begin(first, ctx);
                 }));

@@ -1,8 +1,10 @@
-//! Tasks in containers (`pools-and-nodes.md` §14): wraps the command in a call of the host's runtime, podman or docker.
+//! Tasks in containers (`pools-and-nodes.md` §14): wraps the command in a call of the host's
+//! runtime, podman or docker.
 //!
-//! The keeper starts the runtime like any task, and the runtime forwards signals. The runtime's child processes have the
-//! attempt's marker variable in their environment, so the keeper finds and ends them all. The file to which the runtime writes the
-//! container's id shows whether a container was created at all.
+//! The keeper starts the runtime like any task, and the runtime forwards signals. The runtime's
+//! child processes have the attempt's marker variable in their environment, so the keeper finds and
+//! ends them all. The file to which the runtime writes the container's id shows whether a container
+//! was created at all.
 
 mod authorities;
 mod gpus;
@@ -26,7 +28,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// The supported container runtimes, in order of preference: podman comes first because it needs no daemon.
+/// The supported container runtimes, in order of preference: podman comes first because it needs no
+/// daemon.
 const RUNTIMES: [&str; 2] = ["podman", "docker"];
 /// The exit code of a runtime that could not create the container.
 const RUNTIME_FAILED: i32 = 125;
@@ -47,10 +50,12 @@ const NO_RUNTIME_HERE: &str = "the node's host has neither podman nor docker";
 const SHARED_VARIABLE: &str = "AZ_BATCH_TASK_SHARED_DIR";
 /// The path, inside every container of a task, of the directory shared by the task's nodes.
 const SHARED: &str = "/mnt/batch/task-shared";
-/// Environment variables that point to directories of the job's other tasks; those directories are mounted too.
+/// Environment variables that point to directories of the job's other tasks; those directories are
+/// mounted too.
 const OF_THE_JOB: [&str; 2] = [SHARED_VARIABLE, "AZ_BATCH_JOB_PREP_DIR"];
-/// The default mounts of an untrusted container. Each node directory is mounted separately; otherwise root in the container could replace a
-/// directory with a symlink, and the worker would follow it.
+/// The default mounts of an untrusted container. Each node directory is mounted separately;
+/// otherwise root in the container could replace a directory with a symlink, and the worker would
+/// follow it.
 const UNLISTED: [Mount; 6] = [
     Mount { source: MountSource::Task, read_only: false },
     Mount { source: MountSource::Shared, read_only: false },
@@ -59,10 +64,10 @@ const UNLISTED: [Mount; 6] = [
     Mount { source: MountSource::JobPrep, read_only: true },
     Mount { source: MountSource::Applications, read_only: true },
 ];
-/// A script that runs the coordination command, creates the marker file `$0`, and then sleeps to keep the container alive. It sleeps
-/// because a container's first process cannot suspend itself, as the shell in `coordination` does.
-const STAY: &str =
-    r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
+/// A script that runs the coordination command, creates the marker file `$0`, and then sleeps to
+/// keep the container alive. It sleeps because a container's first process cannot suspend itself,
+/// as the shell in `coordination` does.
+const STAY: &str = r#"trap 'exit 143' TERM; "$@" || exit; : > "$0" || exit; while :; do sleep 86400 & wait $!; done"#;
 /// The maximum number of bytes to read from a container's id file.
 const ID_MAX: u64 = 1_000;
 
@@ -72,7 +77,8 @@ pub fn runtime() -> Option<&'static Path> {
     let find = || {
         let path = std::env::var_os("PATH")?;
         let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-        let candidates = RUNTIMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
+        let candidates =
+            RUNTIMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
         candidates.into_iter().find(|path| path.is_file())
     };
     FOUND.get_or_init(find).as_deref()
@@ -86,7 +92,9 @@ pub fn runtime_name() -> String {
 
 /// Fails if this host has no runtime.
 pub fn check() -> Result<(), FailureInfo> {
-    runtime().map(drop).ok_or_else(|| FailureInfo::user("ContainerInvalidSettings", NO_RUNTIME_HERE))
+    runtime()
+        .map(drop)
+        .ok_or_else(|| FailureInfo::user("ContainerInvalidSettings", NO_RUNTIME_HERE))
 }
 
 /// The role of a command that runs in a container: a whole task, or one phase of a multi-node task.
@@ -94,7 +102,8 @@ pub fn check() -> Result<(), FailureInfo> {
 pub enum Role<'a> {
     /// The whole task; the container ends with the command.
     Alone,
-    /// The coordination command of a multi-node task. It creates this marker file on success, and the container keeps running.
+    /// The coordination command of a multi-node task. It creates this marker file on success, and
+    /// the container keeps running.
     Coordinates(&'a Path),
     /// The command that follows the coordination command, in the same container.
     Follows,
@@ -107,7 +116,8 @@ pub struct ContainerPaths<'a> {
     pub directories: &'a TaskLayout,
     /// The attempt's private directory, created if the runtime needs secrets; tasks cannot see it.
     pub private: &'a Path,
-    /// The file to which the runtime writes the container's id, also hidden from tasks; all commands of a task share it.
+    /// The file to which the runtime writes the container's id, also hidden from tasks; all
+    /// commands of a task share it.
     pub id: &'a Path,
     /// The container label that identifies the container for later look-ups.
     pub label: &'a str,
@@ -118,7 +128,8 @@ pub struct ContainerPaths<'a> {
 }
 
 impl ContainerPaths<'_> {
-    /// Whether `path` is a sibling of this task's directory: a task directory of the same job, which no symlink can redirect.
+    /// Whether `path` is a sibling of this task's directory: a task directory of the same job,
+    /// which no symlink can redirect.
     fn is_of_job(&self, path: &Path) -> bool {
         let own = &self.directories.directory;
         let is_task = own.starts_with(self.node.root.join("workitems"));
@@ -131,26 +142,35 @@ impl ContainerPaths<'_> {
 pub struct ResourceLimits {
     pub memory_mib: u64,
     pub cores: Vec<u32>,
-    /// The GPUs that the container may use; `None` leaves the choice to the user's container options.
+    /// The GPUs that the container may use; `None` leaves the choice to the user's container
+    /// options.
     pub gpus: Option<GpuAccess>,
     /// The group with access to the job's directories, if it differs from the pool's group.
     pub job_group: Option<u32>,
 }
 
 impl ResourceLimits {
-    /// Returns the runtime options that enforce these limits, and removes conflicting user options from `own`.
+    /// Returns the runtime options that enforce these limits, and removes conflicting user options
+    /// from `own`.
     fn options(&self, here: Here, own: &mut Vec<String>) -> Result<Vec<String>, String> {
         let gpus = self.gpus.as_ref().map(|gpus| gpus.replace(own, here.is_podman)).transpose()?;
         take(own, &["--memory", "-m"], |_| self.memory_mib > 0);
         take(own, &["--cpuset-cpus"], |_| !self.cores.is_empty());
         let of_gpus = self.gpus.iter().flat_map(|gpus| &gpus.groups);
-        let groups = self.job_group.iter().chain(of_gpus).map(|group| format!("--group-add={group}"));
+        let groups =
+            self.job_group.iter().chain(of_gpus).map(|group| format!("--group-add={group}"));
         let cores: Vec<String> = self.cores.iter().map(u32::to_string).collect();
         let memory = (self.memory_mib > 0).then(|| format!("--memory={}m", self.memory_mib));
-        // Without this option the container inherits the cores of the process that starts it, unless the runtime overrides them.
-        let cores =
-            (here.has_cores && !cores.is_empty()).then(|| format!("--cpuset-cpus={}", cores.join(",")));
-        Ok(memory.into_iter().chain(cores).chain(groups).chain(gpus.into_iter().flatten()).collect())
+        // Without this option the container inherits the cores of the process that starts it,
+        // unless the runtime overrides them.
+        let cores = (here.has_cores && !cores.is_empty())
+            .then(|| format!("--cpuset-cpus={}", cores.join(",")));
+        Ok(memory
+            .into_iter()
+            .chain(cores)
+            .chain(groups)
+            .chain(gpus.into_iter().flatten())
+            .collect())
     }
 }
 
@@ -159,9 +179,11 @@ impl ResourceLimits {
 pub enum Trust {
     /// The container may use everything that the runtime allows the worker's user.
     Full,
-    /// As `Full`, and the container also joins this Unix group, which has access to the task's directories.
+    /// As `Full`, and the container also joins this Unix group, which has access to the task's
+    /// directories.
     Member(u32),
-    /// The container only gets membership of this group: the runtime runs as root, and the container must not gain root on the host.
+    /// The container only gets membership of this group: the runtime runs as root, and the
+    /// container must not gain root on the host.
     OnlyMember(u32),
 }
 
@@ -174,7 +196,8 @@ impl Trust {
         }
     }
 
-    /// Returns the runtime's working directory: `/` if it runs as root, so that it cannot mistake a task's file for a host device.
+    /// Returns the runtime's working directory: `/` if it runs as root, so that it cannot mistake a
+    /// task's file for a host device.
     pub fn directory(self, working: PathBuf) -> PathBuf {
         match self {
             Trust::Full | Trust::Member(_) => working,
@@ -185,10 +208,10 @@ impl Trust {
 
 const LABEL: &str = "lote.attempt";
 /// A script that removes all containers with a label; `$0` is the runtime, `$1` the label.
-const REMOVE: &str =
-    r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force $ids"#;
-/// Returns the command and environment that remove the containers with `label`, for when the runtime was killed before cleaning up.
-/// Docker's containers would keep running, as children of its daemon; podman's would stay listed for ever.
+const REMOVE: &str = r#"ids=$("$0" ps --all --quiet --filter "label=$1") && [ -z "$ids" ] || exec "$0" rm --force $ids"#;
+/// Returns the command and environment that remove the containers with `label`, for when the
+/// runtime was killed before cleaning up. Docker's containers would keep running, as children of
+/// its daemon; podman's would stay listed for ever.
 pub fn remove(label: &str) -> (Vec<String>, Vec<(String, String)>) {
     remove_labelled(LABEL, label)
 }
@@ -202,8 +225,9 @@ fn remove_labelled(name: &str, value: &str) -> (Vec<String>, Vec<(String, String
 
 /// The environment that a runtime needs from the worker.
 fn of_the_runtime() -> BTreeMap<String, String> {
-    let of_us =
-        OF_THE_RUNTIME.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
+    let of_us = OF_THE_RUNTIME
+        .iter()
+        .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
     of_us.chain([("PATH".to_owned(), DEFAULT_PATH.to_owned())]).collect()
 }
 
@@ -217,9 +241,11 @@ pub fn command(
     (trust, held): (Trust, &ResourceLimits),
 ) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
     let runtime = runtime().ok_or(NO_RUNTIME_HERE)?;
-    // The leader normally sets these variables, but a user could too: keep them only if they point to this job's directories.
-    environment
-        .retain(|name, value| !OF_THE_JOB.contains(&name.as_str()) || places.is_of_job(Path::new(value)));
+    // The leader normally sets these variables, but a user could too: keep them only if they point
+    // to this job's directories.
+    environment.retain(|name, value| {
+        !OF_THE_JOB.contains(&name.as_str()) || places.is_of_job(Path::new(value))
+    });
     let mut volumes = volumes(container.mounts.as_deref(), trust, &mut environment, places.node);
     if let Some(shared) = environment.get_mut(SHARED_VARIABLE) {
         volumes.extend(["--volume".to_owned(), format!("{shared}:{SHARED}")]);
@@ -237,8 +263,8 @@ pub fn command(
         }
         Role::Alone | Role::Coordinates(_) => {
             let login = log_in(&container.registries, places.private, docker_settings().as_deref());
-            let login =
-                login.map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
+            let login = login
+                .map_err(|error| format!("the login for the registry cannot be kept: {error}"))?;
             let here = Here::look(runtime);
             let mut access = authorities::Access::default();
             match login {
@@ -254,7 +280,8 @@ pub fn command(
             command.push(label.clone());
             command.push(format!("--label={}={}", orphans::BOOT_LABEL, places.boot));
             // Remove any old id file, because runtimes refuse to overwrite it.
-            make_place(places.id).map_err(|error| format!("the container's id cannot be kept: {error}"))?;
+            make_place(places.id)
+                .map_err(|error| format!("the container's id cannot be kept: {error}"))?;
             command.extend(["--cidfile".to_owned(), text(places.id)]);
             command.extend(Some(access.login.clone()).filter(|option| !option.is_empty()));
             if places.authorities.is_some() {
@@ -269,7 +296,8 @@ pub fn command(
                 .ok_or("containerRunOptions has a quote that is not closed")?;
             command.extend(held.options(here, &mut options)?);
             command.extend(confine(options.clone(), trust, here)?);
-            // `--` goes before the image, so that a final user option without a value cannot consume the image name.
+            // `--` goes before the image, so that a final user option without a value cannot
+            // consume the image name.
             let image = container.settings.image.clone();
             if let Role::Coordinates(mark) = role {
                 let mounted = mark.parent().map(text).unwrap_or_default();
@@ -281,8 +309,9 @@ pub fn command(
             }
             command.extend(arguments);
             if let Some(authorities) = places.authorities {
-                make_place(&places.private.join(authorities::LIST))
-                    .map_err(|error| format!("the container's authorities cannot be kept: {error}"))?;
+                make_place(&places.private.join(authorities::LIST)).map_err(|error| {
+                    format!("the container's authorities cannot be kept: {error}")
+                })?;
                 let of_attempt = (places.private, label.as_str(), image.as_str());
                 command = authorities::before(command, authorities, of_attempt, access, &options);
             }
@@ -291,8 +320,9 @@ pub fn command(
     Ok((command, environment))
 }
 
-/// Returns the options that pass these variables to a container, and the runtime's environment. The values go through that environment, so
-/// that no process list shows them. Variables that could affect the runtime itself go through a file instead.
+/// Returns the options that pass these variables to a container, and the runtime's environment. The
+/// values go through that environment, so that no process list shows them. Variables that could
+/// affect the runtime itself go through a file instead.
 fn hand_in(
     variables: BTreeMap<String, String>,
     private: &Path,
@@ -308,7 +338,8 @@ fn hand_in(
             environment.insert(name, value);
         } else if value.contains('\n') {
             return Err(format!(
-                "variable `{name}` has several lines, which containers here cannot be told; use a file"
+                "variable `{name}` has several lines, which containers here cannot be told; use a \
+                 file"
             ));
         } else {
             file.push_str(&format!("{name}={value}\n"));
@@ -316,7 +347,8 @@ fn hand_in(
     }
     if !file.is_empty() {
         let path = private.join("variables");
-        write_private(&path, &file).map_err(|error| format!("the variables cannot be handed in: {error}"))?;
+        write_private(&path, &file)
+            .map_err(|error| format!("the variables cannot be handed in: {error}"))?;
         options.extend(["--env-file".to_owned(), text(&path)]);
     }
     Ok((options, environment))
@@ -326,7 +358,8 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Returns the options that mount the listed node directories at the same paths. Removes the variables that name any other directory.
+/// Returns the options that mount the listed node directories at the same paths. Removes the
+/// variables that name any other directory.
 fn volumes(
     mounts: Option<&[Mount]>,
     trust: Trust,
@@ -354,16 +387,21 @@ fn volumes(
                 (&["AZ_BATCH_NODE_STARTUP_DIR", "AZ_BATCH_NODE_STARTUP_WORKING_DIR"][..], None)
             }
             MountSource::VfsMounts => (&["AZ_BATCH_NODE_MOUNTS_DIR"][..], None),
-            MountSource::Task => {
-                (&["AZ_BATCH_TASK_DIR", "AZ_BATCH_TASK_WORKING_DIR", "AZ_BATCH_TASK_SHARED_DIR"][..], None)
+            MountSource::Task => (
+                &["AZ_BATCH_TASK_DIR", "AZ_BATCH_TASK_WORKING_DIR", "AZ_BATCH_TASK_SHARED_DIR"][..],
+                None,
+            ),
+            MountSource::JobPrep => {
+                (&["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"][..], None)
             }
-            MountSource::JobPrep => (&["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"][..], None),
             MountSource::Applications => (&[][..], Some(text(&node.root.join("applications")))),
         };
         let place = place.or_else(|| environment.get(*names.first()?).cloned());
         match (mounts.iter().find(|mount| mount.source == source), place) {
-            // For a start task or preparation task, this directory is already mounted as its task directory.
-            (Some(_), Some(place)) if source != MountSource::Task && own.as_ref() == Some(&place) => {}
+            // For a start task or preparation task, this directory is already mounted as its task
+            // directory.
+            (Some(_), Some(place))
+                if source != MountSource::Task && own.as_ref() == Some(&place) => {}
             (Some(mount), Some(place)) => {
                 let rights = if mount.read_only { ":ro" } else { "" };
                 volumes.extend(["--volume".to_owned(), format!("{place}:{place}{rights}")]);
@@ -371,8 +409,8 @@ fn volumes(
             // A job without a preparation task has no preparation directory.
             (Some(_), None) => {}
             (None, _) => environment.retain(|name, _| {
-                let of_packages =
-                    source == MountSource::Applications && name.starts_with("AZ_BATCH_APP_PACKAGE_");
+                let of_packages = source == MountSource::Applications
+                    && name.starts_with("AZ_BATCH_APP_PACKAGE_");
                 !of_packages && !names.contains(&name.as_str())
             }),
         }
@@ -380,12 +418,14 @@ fn volumes(
     volumes
 }
 
-/// Returns the failure if the runtime ended before it created a container. `said` is the end of its stderr; `id` is as in [`ContainerPaths`].
+/// Returns the failure if the runtime ended before it created a container. `said` is the end of its
+/// stderr; `id` is as in [`ContainerPaths`].
 pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     if exit_code != RUNTIME_FAILED || id.exists() {
         return None;
     }
-    // Newer runtimes remove the id file with the container, so only an error message shows that such a runtime failed.
+    // Newer runtimes remove the id file with the container, so only an error message shows that
+    // such a runtime failed.
     let is_theirs = |line: &str| line.starts_with("Error: ") || line.starts_with("docker: ");
     if !said.lines().any(is_theirs) {
         return None;
@@ -394,7 +434,8 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
     let lacks_gpus = says(&["nvidia.com/gpu"]);
     if lacks_gpus {
-        message += ". Podman knows its host's GPUs after `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` there, from version 4.1 on";
+        message += ". Podman knows its host's GPUs after `nvidia-ctk cdi generate \
+                    --output=/etc/cdi/nvidia.yaml` there, from version 4.1 on";
     }
     Some(
         if lacks_gpus
@@ -414,13 +455,15 @@ pub fn failure(exit_code: i32, said: &str, id: &Path) -> Option<FailureInfo> {
     )
 }
 
-/// Reads the container's id from its id file (see [`ContainerPaths`]); `None` until the runtime has written it.
+/// Reads the container's id from its id file (see [`ContainerPaths`]); `None` until the runtime has
+/// written it.
 pub fn id(path: &Path) -> Option<String> {
     let written = read(path, ID_MAX).ok()?;
     Some(written.trim().to_owned()).filter(|id| !id.is_empty())
 }
 
-/// Reads the first `most` bytes of a file that another user may have created. Refuses symlinks, and pipes (which would block).
+/// Reads the first `most` bytes of a file that another user may have created. Refuses symlinks, and
+/// pipes (which would block).
 fn read(path: &Path, most: u64) -> io::Result<String> {
     let mut text = Vec::new();
     open(path)?.take(most).read_to_end(&mut text)?;
@@ -428,7 +471,10 @@ fn read(path: &Path, most: u64) -> io::Result<String> {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+    let file = OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+        .open(path)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
 }
 
@@ -452,7 +498,8 @@ mod tests {
         let check = |mounts: Option<&[Mount]>, options: &str, names: &str| {
             let mut left = all.clone();
             assert_eq!(volumes(mounts, Trust::Full, &mut left, &node).join(" "), options);
-            let left: Vec<&str> = left.keys().filter_map(|name| name.strip_prefix("AZ_BATCH_")).collect();
+            let left: Vec<&str> =
+                left.keys().filter_map(|name| name.strip_prefix("AZ_BATCH_")).collect();
             assert_eq!(left.join(" "), names);
         };
         let mount = |source, read_only| Mount { source, read_only };
@@ -461,14 +508,17 @@ mod tests {
         check(Some(&[]), "", "JOB_ID");
         let only = Trust::OnlyMember(7);
         let confined = volumes(None, only, &mut all.clone(), &node).join(" ");
-        let expected =
-            "--volume /r/shared:/r/shared --volume /r/t:/r/t --volume /r/applications:/r/applications:ro";
+        let expected = "--volume /r/shared:/r/shared --volume /r/t:/r/t --volume \
+                        /r/applications:/r/applications:ro";
         assert_eq!(confined, expected);
         let mut of_start = all.clone();
         of_start.insert("AZ_BATCH_NODE_STARTUP_DIR".to_owned(), "/r/t".to_owned());
         assert_eq!(volumes(None, only, &mut of_start.clone(), &node).join(" "), expected);
         let startup = [mount(MountSource::Startup, true)];
-        assert_eq!(volumes(Some(&startup), only, &mut of_start, &node).join(" "), "--volume /r/t:/r/t:ro");
+        assert_eq!(
+            volumes(Some(&startup), only, &mut of_start, &node).join(" "),
+            "--volume /r/t:/r/t:ro"
+        );
         let some = [mount(MountSource::Applications, true), mount(MountSource::JobPrep, false)];
         check(Some(&some), "--volume /r/applications:/r/applications:ro", "APP_PACKAGE_a JOB_ID");
         let task = [mount(MountSource::Task, false)];
@@ -479,15 +529,21 @@ mod tests {
     fn variables_mean_nothing_to_a_runtime_that_is_root() {
         let folder = tempfile::tempdir().unwrap();
         let all = [("AZ_BATCH_JOB_ID", "j"), ("LD_PRELOAD", "/evil.so"), ("PATH", "/mine")];
-        let all = || all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let all =
+            || all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let file = folder.path().join("variables");
         let only = Trust::OnlyMember(7);
-        for (trust, in_file) in [(only, "LD_PRELOAD=/evil.so\nPATH=/mine\n"), (Trust::Full, "PATH=/mine\n")] {
+        for (trust, in_file) in
+            [(only, "LD_PRELOAD=/evil.so\nPATH=/mine\n"), (Trust::Full, "PATH=/mine\n")]
+        {
             let (options, environment) = hand_in(all(), folder.path(), trust).unwrap();
             assert_eq!(std::fs::read_to_string(&file).unwrap(), in_file);
             assert!(options.ends_with(&["--env-file".to_owned(), text(&file)]));
             assert_eq!(environment.contains_key("LD_PRELOAD"), trust == Trust::Full);
-            assert_eq!((&*environment["PATH"], &*environment["AZ_BATCH_JOB_ID"]), (DEFAULT_PATH, "j"));
+            assert_eq!(
+                (&*environment["PATH"], &*environment["AZ_BATCH_JOB_ID"]),
+                (DEFAULT_PATH, "j")
+            );
         }
         let lines = BTreeMap::from([("KEY".to_owned(), "a\nb".to_owned())]);
         assert!(hand_in(lines.clone(), folder.path(), only).is_err());
@@ -505,7 +561,8 @@ mod tests {
         let (code, message) = found(125, "Error: no such image\n").unwrap();
         assert!(code == "ContainerInvalidImage" && message.ends_with("no such image"), "{message}");
         assert_eq!(found(125, "Error: unknown flag: --x\n").unwrap().0, "ContainerInvalidSettings");
-        let (code, message) = found(125, "Error: unresolvable CDI devices nvidia.com/gpu=all\n").unwrap();
+        let (code, message) =
+            found(125, "Error: unresolvable CDI devices nvidia.com/gpu=all\n").unwrap();
         assert!(code == "ContainerInvalidSettings" && message.contains("nvidia-ctk"), "{message}");
         let daemon = "docker: Cannot connect to the Docker daemon at unix:///x\n";
         assert_eq!(found(125, daemon).unwrap().0, "ContainerMiscError");

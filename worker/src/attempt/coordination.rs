@@ -1,18 +1,20 @@
-//! The coordination command of a task that runs on several nodes (`task-execution.md` §13): the command must return, and its background
-//! processes must live until the task ends.
+//! The coordination command of a task that runs on several nodes (`task-execution.md` §13): the
+//! command must return, and its background processes must live until the task ends.
 //!
-//! When an attempt's main process exits, the keeper ends its other processes. So the main process here is a shell that
-//! runs the command, creates a marker file if it returns 0, and suspends itself. The keeper then treats the attempt like any running one:
-//! an expired lease or a kill ends it, and a restarted worker finds the attempt and its marker file again.
+//! When an attempt's main process exits, the keeper ends its other processes. So the main process
+//! here is a shell that runs the command, creates a marker file if it returns 0, and suspends
+//! itself. The keeper then treats the attempt like any running one: an expired lease or a kill ends
+//! it, and a restarted worker finds the attempt and its marker file again.
 
 use crate::layout::{NodeLayout, TaskLayout};
 use lote_shared::model::AttemptRef;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// A shell script that runs its arguments as a command, creates the marker file `$0` on success, and suspends itself. After SIGCONT the
-/// shell suspends itself again, unless it got a terminating signal first. It ignores the SIGHUP that an orphaned process group receives.
-/// It fails rather than write to another user's file of that name, which [`is_marked`] would never accept.
+/// A shell script that runs its arguments as a command, creates the marker file `$0` on success,
+/// and suspends itself. After SIGCONT the shell suspends itself again, unless it got a terminating
+/// signal first. It ignores the SIGHUP that an orphaned process group receives. It fails rather
+/// than write to another user's file of that name, which [`is_marked`] would never accept.
 const SCRIPT: &str =
     r#""$@" || exit; set -C; : > "$0" || exit; trap '' HUP; while :; do kill -STOP $$; done"#;
 
@@ -27,8 +29,8 @@ pub fn mark(node: &NodeLayout, attempt: AttemptRef) -> PathBuf {
     node.root.join("volatile").join(format!("coordinated-{attempt}"))
 }
 
-/// Whether the marker file exists, and belongs to `user` if that is known. All tasks of the node can create files there, so another
-/// user's file is removed to make way.
+/// Whether the marker file exists, and belongs to `user` if that is known. All tasks of the node
+/// can create files there, so another user's file is removed to make way.
 pub fn is_marked(mark: &Path, user: Option<u32>) -> bool {
     let Ok(found) = mark.symlink_metadata() else { return false };
     let is_own = user.is_none_or(|user| found.uid() == user);
@@ -38,7 +40,8 @@ pub fn is_marked(mark: &Path, user: Option<u32>) -> bool {
     is_own
 }
 
-/// The command's stdout and stderr files. On the primary node, the usual files are reserved for the task's own command.
+/// The command's stdout and stderr files. On the primary node, the usual files are reserved for the
+/// task's own command.
 pub fn streams(directories: &TaskLayout, number: u16) -> (PathBuf, PathBuf) {
     match number {
         0 => (

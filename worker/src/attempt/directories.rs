@@ -1,4 +1,5 @@
-//! Creates an attempt's directories, and removes them after the retention time. All functions block.
+//! Creates an attempt's directories, and removes them after the retention time. All functions
+//! block.
 
 use super::fetch::local_failure;
 use crate::layout::TaskLayout;
@@ -14,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const MAKE_TRIES: u32 = 10;
 
-/// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of the same name,
-/// left there is removed (`task-execution.md` §2).
+/// Makes the task directory and an empty `wd`. Whatever an earlier attempt, or an earlier task of
+/// the same name, left there is removed (`task-execution.md` §2).
 ///
 /// Only the worker can enter the directory until `release` hands it to the task's user.
 pub fn prepare(task: &TaskLayout) -> Result<(), FailureInfo> {
@@ -27,7 +28,8 @@ pub fn prepare_packages(folder: &Path, group: u32) -> Result<(), FailureInfo> {
     rights::make_for_group(folder, group).map_err(|error| failure(&error))
 }
 
-/// Hands the prepared directory to the task's user, or makes it readable for others if the task runs as the worker.
+/// Hands the prepared directory to the task's user, or makes it readable for others if the task
+/// runs as the worker.
 pub fn release(task: &TaskLayout, owner: Option<Owner>) -> Result<(), FailureInfo> {
     let released = match owner {
         Some(owner) => rights::give(&task.directory, owner),
@@ -49,7 +51,8 @@ fn make(task: &TaskLayout) -> io::Result<()> {
                 empty(&task.directory)?;
                 break;
             }
-            // Recreate the job's directory and retry: removing the job's last task may just have deleted it.
+            // Recreate the job's directory and retry: removing the job's last task may just have
+            // deleted it.
             Err(error) if error.kind() == ErrorKind::NotFound && tries < MAKE_TRIES => {
                 task.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
             }
@@ -66,8 +69,8 @@ pub fn clear(task: &TaskLayout) {
     }
 }
 
-/// Moves a task's directory aside, and removes the job's and schedule's directories if they are then empty. Returns the path left to
-/// delete.
+/// Moves a task's directory aside, and removes the job's and schedule's directories if they are
+/// then empty. Returns the path left to delete.
 pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let place = aside.join(NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
@@ -82,7 +85,8 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
     let left = match moved {
         Ok(()) => Some(place),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        // Delete the directory in place: moving another user's directory needs write permission on it.
+        // Delete the directory in place: moving another user's directory needs write permission on
+        // it.
         Err(_) => return Some(directory.to_owned()),
     };
     for parent in directory.ancestors().skip(1).take(2) {
@@ -97,7 +101,10 @@ pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
 fn empty(directory: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(directory)?;
     if !metadata.is_dir() {
-        return Err(io::Error::new(ErrorKind::NotADirectory, "the task directory is not a directory"));
+        return Err(io::Error::new(
+            ErrorKind::NotADirectory,
+            "the task directory is not a directory",
+        ));
     }
     let us = rustix::process::geteuid().as_raw();
     if metadata.uid() != us {
@@ -126,7 +133,8 @@ mod tests {
         symlink(&outside, task.directory.join("link")).unwrap();
         fs::set_permissions(task.working().join("a"), PermissionsExt::from_mode(0o000)).unwrap();
         prepare(&task).unwrap();
-        let left: Vec<_> = fs::read_dir(&task.directory).unwrap().map(|e| e.unwrap().file_name()).collect();
+        let left: Vec<_> =
+            fs::read_dir(&task.directory).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(left, ["wd"]);
         assert_eq!(fs::read_dir(task.working()).unwrap().count(), 0);
         assert!(outside.join("keep").exists());

@@ -1,7 +1,9 @@
-//! The environment of a task's process (`files-and-storage.md` §2), computed from the node and the task. Pure.
+//! The environment of a task's process (`files-and-storage.md` §2), computed from the node and the
+//! task. Pure.
 //!
-//! Precedence, lowest first: defaults (`PATH`, `HOME`, `LANG`, `USER`, `LOGNAME`) < job settings < task settings < the service's
-//! `AZ_BATCH_…`. Nothing of the worker's own environment gets through.
+//! Precedence, lowest first: defaults (`PATH`, `HOME`, `LANG`, `USER`, `LOGNAME`) < job settings <
+//! task settings < the service's `AZ_BATCH_…`. Nothing of the worker's own environment gets
+//! through.
 
 use crate::layout::{NodeLayout, TaskLayout};
 use lote_shared::model::EnvironmentSetting;
@@ -22,7 +24,8 @@ pub struct Sources<'a> {
     pub task: Option<(&'a str, &'a str, &'a [EnvironmentSetting])>,
     /// The task's (or start task's) own settings.
     pub settings: &'a [EnvironmentSetting],
-    /// The user that the process runs as; `None` in a container, whose image sets the default variables.
+    /// The user that the process runs as; `None` in a container, whose image sets the default
+    /// variables.
     pub user: Option<&'a str>,
     /// Free space below which the node becomes unusable.
     pub reserved_disk_bytes: u64,
@@ -48,8 +51,10 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     service.insert("AZ_BATCH_NODE_MOUNTS_DIR", text(&root.join("fsmounts")));
     service.insert("AZ_BATCH_TASK_DIR", text(&sources.directories.directory));
     service.insert("AZ_BATCH_TASK_WORKING_DIR", working.clone());
-    service
-        .insert("AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES", sources.reserved_disk_bytes.to_string());
+    service.insert(
+        "AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES",
+        sources.reserved_disk_bytes.to_string(),
+    );
     let mut users: Vec<&EnvironmentSetting> = Vec::new();
     if let Some((job_id, task_id, job_settings)) = sources.task {
         service.insert("AZ_BATCH_JOB_ID", job_id.to_owned());
@@ -57,13 +62,17 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
         users.extend(job_settings);
     }
     users.extend(sources.settings);
-    // The leader sends some `AZ_BATCH_…` variables as environment settings whose values refer to the variables above.
+    // The leader sends some `AZ_BATCH_…` variables as environment settings whose values refer to
+    // the variables above.
     let of_service = |setting: &&&EnvironmentSetting| setting.name.starts_with("AZ_BATCH_");
     let said: BTreeMap<&str, String> = users
         .iter()
         .filter(of_service)
         .map(|setting| {
-            (setting.name.as_str(), expand(&setting.value, |name| service.get(name).map(String::as_str)))
+            (
+                setting.name.as_str(),
+                expand(&setting.value, |name| service.get(name).map(String::as_str)),
+            )
         })
         .collect();
 
@@ -80,15 +89,17 @@ pub fn environment(sources: &Sources<'_>) -> BTreeMap<String, String> {
     let mut all: BTreeMap<String, String> =
         defaults.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     for setting in users {
-        let value =
-            expand(&setting.value, |name| service.get(name).or_else(|| said.get(name)).map(String::as_str));
+        let value = expand(&setting.value, |name| {
+            service.get(name).or_else(|| said.get(name)).map(String::as_str)
+        });
         all.insert(setting.name.clone(), value);
     }
     all.extend(service.into_iter().map(|(name, value)| (name.to_owned(), value)));
     all
 }
 
-/// Replaces `$NAME` and `${NAME}` where `lookup` knows the name; everything else, other `$` included, stays.
+/// Replaces `$NAME` and `${NAME}` where `lookup` knows the name; everything else, other `$`
+/// included, stays.
 pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -99,8 +110,9 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
         let (name, end) = match braced {
             Some((name, tail)) => (name, tail),
             None => {
-                let length =
-                    after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(after.len());
+                let length = after
+                    .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+                    .unwrap_or(after.len());
                 after.split_at(length)
             }
         };
@@ -165,7 +177,8 @@ mod tests {
     }
 
     fn check(found: &BTreeMap<String, String>, expected: Expect) {
-        let lines: Vec<String> = found.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+        let lines: Vec<String> =
+            found.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
         expected.assert_eq(&lines.concat());
     }
 
@@ -214,9 +227,13 @@ mod tests {
             &[("X", "1"), ("Y", "1"), ("PATH", "/opt")],
             &[("X", "2"), ("AZ_BATCH_TASK_ID", "forged"), ("AZ_BATCH_OWN", "kept")],
         );
-        for (name, value) in
-            [("X", "2"), ("Y", "1"), ("PATH", "/opt"), ("AZ_BATCH_TASK_ID", "t"), ("AZ_BATCH_OWN", "kept")]
-        {
+        for (name, value) in [
+            ("X", "2"),
+            ("Y", "1"),
+            ("PATH", "/opt"),
+            ("AZ_BATCH_TASK_ID", "t"),
+            ("AZ_BATCH_OWN", "kept"),
+        ] {
             assert_eq!(found[name], value, "{name}");
         }
     }
@@ -230,12 +247,14 @@ mod tests {
             ("$AZ_BATCH_TASK_IDX", "$AZ_BATCH_TASK_IDX"),
             ("$HOME ${PATH} $$ $", "$HOME ${PATH} $$ $"),
             ("p4$$w0rd${", "p4$$w0rd${"),
-            // The leader uses this form for the paths of packages and of the job's preparation task.
+            // The leader uses this form for the paths of packages and of the job's preparation
+            // task.
             ("$AZ_BATCH_SAID/bin", "/r/x/bin"),
             ("$AZ_BATCH_NONE", "$AZ_BATCH_NONE"),
             ("ü$AZ_BATCH_TASK_IDü", "ütü"),
         ] {
-            let found = build(true, &[], &[("AZ_BATCH_SAID", "$AZ_BATCH_NODE_ROOT_DIR/x"), ("V", written)]);
+            let found =
+                build(true, &[], &[("AZ_BATCH_SAID", "$AZ_BATCH_NODE_ROOT_DIR/x"), ("V", written)]);
             assert_eq!(found["V"], expanded, "{written}");
         }
     }

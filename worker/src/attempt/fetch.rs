@@ -1,7 +1,8 @@
 //! Downloads resource files into `wd` (`files-and-storage.md` §4, codes §12).
 //!
-//! Sources are handled in the order of the request. Consecutive single URLs, and the blobs on one page of a container's listing, are
-//! fetched concurrently. If two name the same file the later one wins, as it would if they were fetched one by one.
+//! Sources are handled in the order of the request. Consecutive single URLs, and the blobs on one
+//! page of a container's listing, are fetched concurrently. If two name the same file the later one
+//! wins, as it would if they were fetched one by one.
 
 use super::transfer::{Error, FileToFetch, Retries, Source, retrying, shown};
 use super::{mounts, packages};
@@ -21,7 +22,8 @@ struct Item {
     mode: u32,
 }
 
-/// Fetches all files, or returns the first failure. Files go below `working`, application packages below the node's root.
+/// Fetches all files, or returns the first failure. Files go below `working`, application packages
+/// below the node's root.
 pub async fn fetch_all(
     source: &dyn Source,
     files: &[ResourceFile],
@@ -41,7 +43,8 @@ pub async fn fetch_all(
             }
             ResourceSource::ContainerUrl { url, prefix } => (url, prefix),
             ResourceSource::Package { application, version, url } => {
-                packages::deploy(source, &root.join(&path), (application, version), url, retries).await?;
+                packages::deploy(source, &root.join(&path), (application, version), url, retries)
+                    .await?;
                 continue;
             }
             ResourceSource::Mount { share } => {
@@ -51,17 +54,20 @@ pub async fn fetch_all(
                 mounts::show(root, share, &path)?;
                 continue;
             }
-            ResourceSource::NoPackage { reference, why } => return Err(packages::failure(reference, why)),
+            ResourceSource::NoPackage { reference, why } => {
+                return Err(packages::failure(reference, why));
+            }
             ResourceSource::AutoStorage { container, .. } => {
                 let message = format!(
-                    "the owner of the job may not read the container `{container}`, or there is none; `lote_share: true` in \
-                     its metadata shares it"
+                    "the owner of the job may not read the container `{container}`, or there is \
+                     none; `lote_share: true` in its metadata shares it"
                 );
                 return Err(FailureInfo::user("ResourceContainerAccessDenied", message));
             }
         };
         fetch_run(source, std::mem::take(&mut run), working, retries).await?;
-        fetch_container(source, (container, prefix), &path, file.file_mode, working, retries).await?;
+        fetch_container(source, (container, prefix), &path, file.file_mode, working, retries)
+            .await?;
     }
     fetch_run(source, run, working, retries).await
 }
@@ -82,21 +88,27 @@ async fn fetch_container(
             .map_err(|error| list_failure(&error, container))?;
         let mut run = BTreeMap::new();
         for blob in page.blobs.into_iter().filter(|blob| blob.name.starts_with(prefix)) {
-            let path = inside(blob.name.trim_start_matches('/')).ok_or_else(|| outside(&blob.name))?;
+            let path =
+                inside(blob.name.trim_start_matches('/')).ok_or_else(|| outside(&blob.name))?;
             // An empty blob whose name ends in `/` represents a directory.
             if blob.name.ends_with('/') && blob.length == 0 {
                 make_directory(&working.join(below).join(path)).await?;
                 continue;
             }
             names.add(&path, blob.length);
-            let url =
-                source.blob_url(container, &blob.name).map_err(|error| list_failure(&error, container))?;
-            run.insert(below.join(path), Item { file: FileToFetch { url, content: blob.content }, mode });
+            let url = source
+                .blob_url(container, &blob.name)
+                .map_err(|error| list_failure(&error, container))?;
+            run.insert(
+                below.join(path),
+                Item { file: FileToFetch { url, content: blob.content }, mode },
+            );
         }
         for directory in names.directories() {
             let directory = below.join(directory);
             if run.remove(&directory).is_none() {
-                // An earlier page of the listing may have created this directory's placeholder blob as a file; remove it.
+                // An earlier page of the listing may have created this directory's placeholder blob
+                // as a file; remove it.
                 let _ = tokio::fs::remove_file(working.join(&directory)).await;
             }
             make_directory(&working.join(directory)).await?;
@@ -110,7 +122,8 @@ async fn fetch_container(
     }
 }
 
-/// Detects directory placeholders in a blob listing: many tools create an empty blob with the name of each directory.
+/// Detects directory placeholders in a blob listing: many tools create an empty blob with the name
+/// of each directory.
 #[derive(Debug, Default)]
 struct DirectoryMarkers {
     empty: BTreeSet<PathBuf>,
@@ -169,11 +182,16 @@ async fn make_directory(path: &Path) -> Result<(), FailureInfo> {
     })
 }
 
-/// Turns a local I/O error into a failure. A full disk is always `DiskFull`, whatever was being written.
+/// Turns a local I/O error into a failure. A full disk is always `DiskFull`, whatever was being
+/// written.
 pub fn local_failure(error: &io::Error, code: &str, message: String) -> FailureInfo {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FailureInfo::server("DiskFull", message),
-        io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory | io::ErrorKind::AlreadyExists => {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            FailureInfo::server("DiskFull", message)
+        }
+        io::ErrorKind::NotADirectory
+        | io::ErrorKind::IsADirectory
+        | io::ErrorKind::AlreadyExists => {
             FailureInfo::user(code, format!("{message}; one name is to be a file and a directory"))
         }
         _ => FailureInfo::server(code, message),
@@ -199,10 +217,14 @@ fn fetch_failure(error: &Error, url: &str, path: &Path) -> FailureInfo {
         Error::Denied(..) => FailureInfo::user("BlobAccessDenied", message),
         Error::TimedOut => FailureInfo::server("BlobDownloadTimedOut", message),
         Error::Create(inner) => local_failure(inner, "ResourceFileCreateFailed", message),
-        Error::Write(inner) | Error::Read(inner) => local_failure(inner, "ResourceFileWriteFailed", message),
-        Error::Conflict(_) | Error::Status(_) | Error::Away(_) | Error::Broken(_) | Error::Refused(_) => {
-            FailureInfo::server("BlobDownloadMiscError", message)
+        Error::Write(inner) | Error::Read(inner) => {
+            local_failure(inner, "ResourceFileWriteFailed", message)
         }
+        Error::Conflict(_)
+        | Error::Status(_)
+        | Error::Away(_)
+        | Error::Broken(_)
+        | Error::Refused(_) => FailureInfo::server("BlobDownloadMiscError", message),
     };
     with_status(failure, error).with("FilePath", path.to_string_lossy()).with("Url", shown(url))
 }

@@ -1,7 +1,9 @@
-//! [`Source`] and [`Sink`] over HTTP(S): any URL by GET, containers by the Blob REST interface with a SAS.
+//! [`Source`] and [`Sink`] over HTTP(S): any URL by GET, containers by the Blob REST interface with
+//! a SAS.
 //!
-//! Works for host-style (`https://account.blob…/container?sas`) and path-style (`http://host/account/container?sas`) URLs, since it only
-//! appends to the path and the query. Requests carry no credentials other than the URL's.
+//! Works for host-style (`https://account.blob…/container?sas`) and path-style
+//! (`http://host/account/container?sas`) URLs, since it only appends to the path and the query.
+//! Requests carry no credentials other than the URL's.
 
 use super::transfer::{Error, FileToFetch, Listed, Page, Sink, Source};
 use crate::room;
@@ -36,7 +38,8 @@ const BUFFER_BYTES: usize = 128 * 1024;
 const BLOCKS_AT_ONCE: usize = 3;
 
 /// The characters to percent-encode in a URL path: all but the unreserved characters and `/`.
-const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const PATH: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// Limits of time and size; the defaults are for production.
 #[derive(Debug, Clone, Copy)]
@@ -98,13 +101,14 @@ impl HttpStore {
     }
 
     async fn fetch_file(&self, url: &str, target: &Path, mode: u32) -> Result<u64, Error> {
-        // A plain download must work with any HTTP server, so it uses nothing specific to Blob Storage.
-        let mut response = check(self.client.get(parse(url)?).send().await.map_err(failed)?).await?;
+        // A plain download must work with any HTTP server, so it uses nothing specific to Blob
+        // Storage.
+        let mut response =
+            check(self.client.get(parse(url)?).send().await.map_err(failed)?).await?;
         let announced = response.content_length();
-        let digest = response
-            .headers()
-            .get("content-md5")
-            .and_then(|value| base64::engine::general_purpose::STANDARD.decode(value.as_bytes()).ok());
+        let digest = response.headers().get("content-md5").and_then(|value| {
+            base64::engine::general_purpose::STANDARD.decode(value.as_bytes()).ok()
+        });
         let file = create(target, mode).await?;
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut hash = digest.is_some().then(Md5::new);
@@ -122,17 +126,27 @@ impl HttpStore {
         }
         file.flush().await.map_err(Error::Write)?;
         if announced.is_some_and(|announced| announced != length) {
-            return Err(Error::Broken(format!("{length} bytes came instead of {}", announced.unwrap_or(0))));
+            return Err(Error::Broken(format!(
+                "{length} bytes came instead of {}",
+                announced.unwrap_or(0)
+            )));
         }
         if let (Some(digest), Some(hash)) = (digest, hash)
             && hash.finalize().as_slice() != digest
         {
-            return Err(Error::Broken("the content does not have the MD5 that was announced".into()));
+            return Err(Error::Broken(
+                "the content does not have the MD5 that was announced".into(),
+            ));
         }
         Ok(length)
     }
 
-    async fn list_page(&self, container: &str, prefix: &str, marker: Option<&str>) -> Result<Page, Error> {
+    async fn list_page(
+        &self,
+        container: &str,
+        prefix: &str,
+        marker: Option<&str>,
+    ) -> Result<Page, Error> {
         let mut url = parse(container)?;
         {
             let mut query = url.query_pairs_mut();
@@ -220,7 +234,8 @@ impl HttpStore {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let body = format!("<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>{list}</BlockList>");
+        let body =
+            format!("<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>{list}</BlockList>");
         let sent = request.header("content-type", "application/xml").body(body).send().await;
         check(sent.map_err(failed)?).await?;
         Ok(length)
@@ -251,7 +266,8 @@ impl Source for HttpStore {
         parse(container)?;
         let bare = container.split('#').next().unwrap_or_default();
         let (address, query) = bare.split_once('?').unwrap_or((bare, ""));
-        let mut text = format!("{}/{}", address.trim_end_matches('/'), utf8_percent_encode(name, PATH));
+        let mut text =
+            format!("{}/{}", address.trim_end_matches('/'), utf8_percent_encode(name, PATH));
         if !query.is_empty() {
             text.push('?');
             text.push_str(query);
@@ -290,7 +306,8 @@ pub(super) async fn create(target: &Path, mode: u32) -> Result<File, Error> {
 }
 
 fn parse(url: &str) -> Result<Url, Error> {
-    let url = Url::parse(url).map_err(|error| Error::Refused(format!("the URL is malformed: {error}")))?;
+    let url = Url::parse(url)
+        .map_err(|error| Error::Refused(format!("the URL is malformed: {error}")))?;
     match url.scheme() {
         "http" | "https" => Ok(url),
         other => Err(Error::Refused(format!("`{other}` URLs are not supported"))),
@@ -305,7 +322,9 @@ async fn check(response: Response) -> Result<Response, Error> {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             Err(Error::Denied(status.as_u16(), reason(response).await))
         }
-        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Err(Error::Conflict(status.as_u16())),
+        StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
+            Err(Error::Conflict(status.as_u16()))
+        }
         _ => Err(Error::Status(status.as_u16())),
     }
 }
@@ -324,7 +343,8 @@ async fn reason(mut response: Response) -> String {
         let (_, rest) = text.split_once(&format!("<{element}>"))?;
         rest.split(['<', '\n']).next().map(str::trim).filter(|said| !said.is_empty())
     };
-    let said = inside("AuthenticationErrorDetail").or_else(|| inside("Message")).unwrap_or_default();
+    let said =
+        inside("AuthenticationErrorDetail").or_else(|| inside("Message")).unwrap_or_default();
     said.chars().take(200).collect()
 }
 
@@ -340,15 +360,21 @@ fn failed(error: reqwest::Error) -> Error {
         text = format!("{text}: {inner}");
         cause = inner.source();
     }
-    if error.is_redirect() || error.is_builder() { Error::Refused(text) } else { Error::Broken(text) }
+    if error.is_redirect() || error.is_builder() {
+        Error::Refused(text)
+    } else {
+        Error::Broken(text)
+    }
 }
 
 /// Parses a List Blobs response.
 fn parse_list(xml: &[u8]) -> Result<Page, Error> {
-    let broken = |what: String| Error::Broken(format!("the container's list cannot be read: {what}"));
+    let broken =
+        |what: String| Error::Broken(format!("the container's list cannot be read: {what}"));
     let text = std::str::from_utf8(xml).map_err(|error| broken(error.to_string()))?;
     let page = blob_list::read(text).map_err(|error| broken(error.to_string()))?;
-    let listed = |blob: blob_list::Entry| Listed { name: blob.name, length: blob.length, content: None };
+    let listed =
+        |blob: blob_list::Entry| Listed { name: blob.name, length: blob.length, content: None };
     Ok(Page { blobs: page.entries.into_iter().map(listed).collect(), next: page.next })
 }
 
@@ -365,7 +391,11 @@ mod tests {
                 "d/e f.txt",
                 "https://acc.blob.x/c/d/e%20f.txt?sv=1&sig=a%2Bb",
             ),
-            ("http://127.0.0.1:11001/acc/c/?sig=x", "ü#?", "http://127.0.0.1:11001/acc/c/%C3%BC%23%3F?sig=x"),
+            (
+                "http://127.0.0.1:11001/acc/c/?sig=x",
+                "ü#?",
+                "http://127.0.0.1:11001/acc/c/%C3%BC%23%3F?sig=x",
+            ),
             ("http://h/c", "../x", "http://h/c/../x"),
         ] {
             assert_eq!(store.blob_url(container, name).unwrap(), expected);

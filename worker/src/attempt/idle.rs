@@ -1,4 +1,5 @@
-//! Decides from samples whether an attempt leaves its GPUs idle. Pure. Whatever cannot be measured counts as busy.
+//! Decides from samples whether an attempt leaves its GPUs idle. Pure. Whatever cannot be measured
+//! counts as busy.
 
 use crate::node::machine::Now;
 use lote_shared::model::IdleSpan;
@@ -54,8 +55,8 @@ impl IdleWatch {
 
         let quiet_ms = now.ms.saturating_sub(self.busy.ms);
         let is_busy = activity.is_none_or(|Activity { unused_ms, cpu_percent, cpu_ms }| {
-            let mean_percent =
-                cpu_ms.saturating_sub(cpu_before_ms) * 100 / now.ms.saturating_sub(looked_ms).max(1);
+            let mean_percent = cpu_ms.saturating_sub(cpu_before_ms) * 100
+                / now.ms.saturating_sub(looked_ms).max(1);
             unused_ms < quiet_ms || mean_percent.max(cpu_percent.into()) > BUSY_PERCENT
         });
 

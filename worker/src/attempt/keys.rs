@@ -9,7 +9,8 @@ pub enum AttemptName {
     Start(u32),
 }
 
-/// Returns the key that identifies an attempt to the keeper: `<node>/<task>#<attempt>` or `<node>/start#<run>`.
+/// Returns the key that identifies an attempt to the keeper: `<node>/<task>#<attempt>` or
+/// `<node>/start#<run>`.
 pub fn key(node: NodeKey, name: AttemptName) -> String {
     match name {
         AttemptName::Task(attempt) => format!("{node}/{attempt}"),

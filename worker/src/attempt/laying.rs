@@ -1,8 +1,9 @@
 //! Writes a file from the host's chunk cache, during or after its download.
 //!
-//! On XFS, btrfs and bcachefs, the file shares its blocks with the cache (reflink). Elsewhere, downloaded chunks go straight into the file
-//! and the cache reads ("borrows") them from there (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a
-//! task could change the cache.
+//! On XFS, btrfs and bcachefs, the file shares its blocks with the cache (reflink). Elsewhere,
+//! downloaded chunks go straight into the file and the cache reads ("borrows") them from there
+//! (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a task
+//! could change the cache.
 
 use super::transfer::Error;
 use crate::room;
@@ -19,13 +20,15 @@ use std::time::Duration;
 
 /// How often to poll for new chunks of a file that is still downloading.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
-/// The minimum size of a file that is downloaded directly to its destination. Smaller files are copied from the cache, because the cache
-/// keeps a descriptor open for each directly downloaded file.
+/// The minimum size of a file that is downloaded directly to its destination. Smaller files are
+/// copied from the cache, because the cache keeps a descriptor open for each directly downloaded
+/// file.
 const DIRECT_LEAST: u64 = 8 * 1024 * 1024;
 /// The magic numbers of the file systems that support reflinks.
 const SHARING: [u64; 3] = [0x5846_5342, 0x9123_683e, 0xca45_1a4e];
 
-/// Signals that missing chunks may still arrive. Dropping it clears the flag, so a cancelled download leaves no thread waiting.
+/// Signals that missing chunks may still arrive. Dropping it clears the flag, so a cancelled
+/// download leaves no thread waiting.
 pub struct Coming(Arc<AtomicBool>);
 
 /// The reading side of [`Coming`]: shows whether more chunks may arrive.
@@ -52,7 +55,8 @@ impl Drop for Coming {
     }
 }
 
-/// Creates a new file. An existing file is replaced and not truncated, because the cache may still read chunks from the old file.
+/// Creates a new file. An existing file is replaced and not truncated, because the cache may still
+/// read chunks from the old file.
 pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     let mode = mode & 0o777;
     let mut options = File::options();
@@ -72,7 +76,8 @@ pub fn create(path: &Path, mode: u32) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Makes downloaded chunks go straight into this file; `None` if copying them from the cache is better.
+/// Makes downloaded chunks go straight into this file; `None` if copying them from the cache is
+/// better.
 pub fn target(path: &Path, file: &File, manifest: &Manifest) -> Option<Arc<Target>> {
     if manifest.length < DIRECT_LEAST || can_share(file) {
         return None;
@@ -93,12 +98,15 @@ pub fn lay_down(
     room::ask(&file, manifest.length).map_err(Error::Write)?;
     let mut layer = Layer::new(cache, arriving, manifest, can_share(&file), (file, target));
     loop {
-        // Read the flag before the cache, so that the last chunks of a finished download are not missed.
+        // Read the flag before the cache, so that the last chunks of a finished download are not
+        // missed.
         let is_coming = coming.0.load(Ordering::Acquire);
         match layer.go_on() {
             Ok(()) => return Ok(()),
             Err(Laying::Write(error)) => return Err(Error::Write(error)),
-            Err(Laying::Read(chunks::Error::Missing(_))) if is_coming => std::thread::sleep(LOOK_AGAIN),
+            Err(Laying::Read(chunks::Error::Missing(_))) if is_coming => {
+                std::thread::sleep(LOOK_AGAIN)
+            }
             Err(Laying::Read(error)) => return Err(broken(error)),
         }
     }
@@ -133,10 +141,21 @@ impl<'a> Layer<'a> {
         shares: bool,
         (file, target): (File, Option<&'a Target>),
     ) -> Layer<'a> {
-        Layer { cache, arriving, manifest, file, target, shares, walk: None, piece: None, written: 0 }
+        Layer {
+            cache,
+            arriving,
+            manifest,
+            file,
+            target,
+            shares,
+            walk: None,
+            piece: None,
+            written: 0,
+        }
     }
 
-    /// Writes the chunks that are available. After an error, the next call resumes at the same position.
+    /// Writes the chunks that are available. After an error, the next call resumes at the same
+    /// position.
     fn go_on(&mut self) -> Result<(), Laying> {
         while let Some(piece) = self.next_piece().map_err(Laying::Read)? {
             self.lay(piece)?;
@@ -194,10 +213,12 @@ impl<'a> Layer<'a> {
 
 /// Whether this file's file system supports reflinks.
 fn can_share(file: &File) -> bool {
-    rustix::fs::fstatfs(file).is_ok_and(|system| SHARING.contains(&(system.f_type as u64 & 0xffff_ffff)))
+    rustix::fs::fstatfs(file)
+        .is_ok_and(|system| SHARING.contains(&(system.f_type as u64 & 0xffff_ffff)))
 }
 
-/// Reflinks the chunk's whole blocks from the cache into the file (copy-on-write), and copies the rest.
+/// Reflinks the chunk's whole blocks from the cache into the file (copy-on-write), and copies the
+/// rest.
 fn share(cache: &ChunkStore, piece: Piece, file: &File) -> io::Result<()> {
     let chunk = File::open(cache.path(piece.id))?;
     let mut from = 0;
@@ -229,13 +250,19 @@ mod tests {
         let cache = ChunkStore::open(&folder.path().join("cache")).unwrap();
         for length in [0, 1, 4_095, CHUNK, CHUNK + 1, 3 * CHUNK + 77] {
             let content: Vec<u8> = (0..length).map(|n| (n * 7 + n / 251) as u8).collect();
-            let (manifest, _) = FileWriter::cached(&cache, Nothing).copy_from(content.as_slice()).unwrap();
+            let (manifest, _) =
+                FileWriter::cached(&cache, Nothing).copy_from(content.as_slice()).unwrap();
             for shares in [false, true] {
                 let path = folder.path().join(format!("{length}-{shares}"));
                 let file = File::create_new(&path).unwrap();
-                let laid = Layer::new(&cache, &Arriving::default(), &manifest, shares, (file, None)).go_on();
+                let laid =
+                    Layer::new(&cache, &Arriving::default(), &manifest, shares, (file, None))
+                        .go_on();
                 assert!(laid.is_ok(), "{length} bytes");
-                assert!(std::fs::read(&path).unwrap() == content, "{length} bytes, shared: {shares}");
+                assert!(
+                    std::fs::read(&path).unwrap() == content,
+                    "{length} bytes, shared: {shares}"
+                );
             }
         }
     }
@@ -246,12 +273,14 @@ mod tests {
         let cache = ChunkStore::open(&folder.path().join("cache")).unwrap();
         for shares in [true, false] {
             // The cache quarantines a damaged chunk, so write it again each time.
-            let (manifest, _) = FileWriter::cached(&cache, Nothing).copy_from([7; 5_000].as_slice()).unwrap();
+            let (manifest, _) =
+                FileWriter::cached(&cache, Nothing).copy_from([7; 5_000].as_slice()).unwrap();
             let mut bytes = std::fs::read(cache.path(manifest.root)).unwrap();
             bytes[3] ^= 1;
             std::fs::write(cache.path(manifest.root), bytes).unwrap();
             let file = File::create(folder.path().join("file")).unwrap();
-            let laid = Layer::new(&cache, &Arriving::default(), &manifest, shares, (file, None)).go_on();
+            let laid =
+                Layer::new(&cache, &Arriving::default(), &manifest, shares, (file, None)).go_on();
             assert!(matches!(laid, Err(Laying::Read(_))));
         }
     }

@@ -8,7 +8,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The name of the auth file. Podman takes the file's path; docker takes its directory and expects this name.
+/// The name of the auth file. Podman takes the file's path; docker takes its directory and expects
+/// this name.
 pub const LOGIN_FILE: &str = "config.json";
 
 /// The worker's docker configuration directory.
@@ -17,8 +18,9 @@ pub fn docker_settings() -> Option<PathBuf> {
     named.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")))
 }
 
-/// Writes the auth file of podman and docker, which keeps passwords out of process lists. `None` if no login is needed. Docker then reads
-/// all its settings from there, so the file also names the context that locates its daemon.
+/// Writes the auth file of podman and docker, which keeps passwords out of process lists. `None` if
+/// no login is needed. Docker then reads all its settings from there, so the file also names the
+/// context that locates its daemon.
 pub fn log_in<'a>(
     registries: &[Registry],
     directory: &'a Path,
@@ -57,7 +59,12 @@ pub fn log_in<'a>(
 /// Writes a file that only the worker can read.
 pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
     make_place(path)?;
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(text.as_bytes())
 }
 
 /// Prepares the path of a new file in a directory that is private to the worker.
@@ -86,8 +93,11 @@ mod tests {
         };
         assert_eq!(log_in(&[registry("r", "", "")], &directory, None).unwrap(), None);
         // The task's login overrides the pool's, which comes first.
-        let known =
-            [registry("r:5000", "u", "old"), registry("docker.io", "u", "p"), registry("r:5000", "u", "p")];
+        let known = [
+            registry("r:5000", "u", "old"),
+            registry("docker.io", "u", "p"),
+            registry("r:5000", "u", "p"),
+        ];
         let file = log_in(&known, &directory, None).unwrap().unwrap().join(LOGIN_FILE);
         let written = std::fs::read_to_string(&file).unwrap();
         let login = r#"{"auth":"dTpw"}"#;
@@ -95,7 +105,9 @@ mod tests {
             r#"{{"auths":{{"docker.io":{login},"https://index.docker.io/v1/":{login},"r:5000":{login}}}}}"#
         );
         assert_eq!(written, expected);
-        let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file).unwrap().permissions());
+        let mode = std::os::unix::fs::PermissionsExt::mode(
+            &std::fs::metadata(&file).unwrap().permissions(),
+        );
         assert_eq!(mode & 0o777, 0o600);
         assert!(!format!("{known:?}").contains("old"));
         assert!(log_in(&[registry("r\"", "u", "p")], &directory, None).is_err());
@@ -109,11 +121,15 @@ mod tests {
         let settings = folder.path().join("settings");
         let directory = folder.path().join("login");
         let docker = |settings: &Path, arguments: &[&str]| {
-            let said =
-                std::process::Command::new("docker").arg("--config").arg(settings).args(arguments).output();
+            let said = std::process::Command::new("docker")
+                .arg("--config")
+                .arg(settings)
+                .args(arguments)
+                .output();
             said.map(|said| String::from_utf8_lossy(&said.stdout).trim().to_owned())
         };
-        docker(&settings, &["context", "create", "own", "--docker", "host=unix:///own.sock"]).unwrap();
+        docker(&settings, &["context", "create", "own", "--docker", "host=unix:///own.sock"])
+            .unwrap();
         docker(&settings, &["context", "use", "own"]).unwrap();
         let registry =
             Registry { server: "r".to_owned(), username: "u".to_owned(), password: "p".to_owned() };

@@ -6,11 +6,13 @@
 //!     └────────────┴──────────┴───────────┴──► Done   (failure, kill, wall clock, host stopping)
 //! ```
 //!
-//! An attempt that has to wait for a prolog or a check of its machine begins one step earlier, in `Admitting`.
+//! An attempt that has to wait for a prolog or a check of its machine begins one step earlier, in
+//! `Admitting`.
 //!
-//! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the effects out and feeds the results back;
-//! times are milliseconds of the host's boot clock. Nothing here survives a crash of the worker; the keeper holds the
-//! process and the attempt's saved data, and [`AttemptMachine::adopt`] starts again from these.
+//! The machine decides the next step and the outcome. The actor (`attempt::actor`) carries the
+//! effects out and feeds the results back; times are milliseconds of the host's boot clock. Nothing
+//! here survives a crash of the worker; the keeper holds the process and the attempt's saved data,
+//! and [`AttemptMachine::adopt`] starts again from these.
 
 use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
 use lote_shared::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
@@ -40,9 +42,11 @@ pub struct Plan {
     pub warn_before_ms: Option<u64>,
     /// Whether the process also gets the warning signal before a requeue.
     pub warns_of_requeue: bool,
-    /// Whether the attempt keeps running after the host's lease expires. The attempt's uploads then wait for a coordinator indefinitely.
+    /// Whether the attempt keeps running after the host's lease expires. The attempt's uploads then
+    /// wait for a coordinator indefinitely.
     pub outlives_lease: bool,
-    /// Whether the attempt is one node's part of a multi-node task. Its outcome `Killed` confirms that it lived until it was asked to end.
+    /// Whether the attempt is one node's part of a multi-node task. Its outcome `Killed` confirms
+    /// that it lived until it was asked to end.
     pub is_subtask: bool,
 }
 
@@ -81,8 +85,14 @@ pub enum ProcessEnd {
 }
 
 impl ProcessEnd {
-    /// Interprets an exit that the keeper reports. The keeper's frozen protocol has no cause for a shutdown.
-    pub fn of_exit(exit_code: i32, cause: Cause, survivors: u32, is_shutting_down: bool) -> ProcessEnd {
+    /// Interprets an exit that the keeper reports. The keeper's frozen protocol has no cause for a
+    /// shutdown.
+    pub fn of_exit(
+        exit_code: i32,
+        cause: Cause,
+        survivors: u32,
+        is_shutting_down: bool,
+    ) -> ProcessEnd {
         if is_shutting_down && cause == Cause::Asked {
             return ProcessEnd::ShutDown { exit_code, survivors };
         }
@@ -99,7 +109,8 @@ pub enum Input {
     /// All resource files are downloaded.
     Fetched(Result<(), FailureInfo>),
     Process(ProcessEnd),
-    /// The coordination command returned 0. Its background processes keep running, and only the task's own time limit applies.
+    /// The coordination command returned 0. Its background processes keep running, and only the
+    /// task's own time limit applies.
     Coordinated,
     /// All uploads were tried; holds the first failure, if any.
     Uploaded(Option<FailureInfo>),
@@ -113,7 +124,8 @@ pub enum Input {
     HostStopping {
         grace_ms: u64,
     },
-    /// The machine shuts down. A running process gets its own grace period, and a finished one may still upload its files.
+    /// The machine shuts down. A running process gets its own grace period, and a finished one may
+    /// still upload its files.
     ShutDown,
     /// The attempt failed because files other than its own filled the disk.
     NoRoom {
@@ -180,7 +192,8 @@ enum Step {
 
 /// How long time limits are suspended after a restart of the worker.
 const SPARED_MS: u64 = 10_000;
-/// The maximum time between the warning and a requeue; short because another job waits for the resources.
+/// The maximum time between the warning and a requeue; short because another job waits for the
+/// resources.
 const REQUEUE_WARNING_MAX_MS: u64 = 20_000;
 
 #[derive(Debug)]
@@ -190,7 +203,8 @@ pub struct AttemptMachine {
     step: Step,
     ending: Option<Ending>,
     coordinated: bool,
-    /// Whether the warning signal was sent. A worker restart resets this flag, because warning twice is better than not warning.
+    /// Whether the warning signal was sent. A worker restart resets this flag, because warning
+    /// twice is better than not warning.
     is_warned: bool,
     /// The time limit is not enforced before this time.
     spared_until_ms: u64,
@@ -214,8 +228,8 @@ impl AttemptMachine {
         (machine, smallvec![Effect::Prepare])
     }
 
-    /// Adopts a running attempt after a restart of the worker. The time limit is briefly suspended, so that the leader can first send any
-    /// changed limits.
+    /// Adopts a running attempt after a restart of the worker. The time limit is briefly suspended,
+    /// so that the leader can first send any changed limits.
     pub fn adopt(plan: Plan, started_ms: u64, now_ms: u64) -> AttemptMachine {
         AttemptMachine {
             plan,
@@ -233,7 +247,8 @@ impl AttemptMachine {
         self.plan.grace_ms
     }
 
-    /// Makes a new attempt wait for [`Input::Admitted`], which then returns its first effects. The time limit counts from that input.
+    /// Makes a new attempt wait for [`Input::Admitted`], which then returns its first effects. The
+    /// time limit counts from that input.
     pub fn await_admission(&mut self) {
         self.step = Step::Admitting;
     }
@@ -246,11 +261,14 @@ impl AttemptMachine {
     pub fn next_tick_ms(&self) -> Option<u64> {
         match self.step {
             Step::Admitting | Step::Done => None,
-            Step::Uploading { limit_ms, .. } => Some(limit_ms).filter(|_| !self.plan.outlives_lease),
+            Step::Uploading { limit_ms, .. } => {
+                Some(limit_ms).filter(|_| !self.plan.outlives_lease)
+            }
             Step::Running if self.requeue_ms.is_some() => self.requeue_ms,
             _ if self.ending.is_some() || self.coordinated => None,
             _ => {
-                let warning = self.warning_ms().filter(|_| self.step == Step::Running && !self.is_warned);
+                let warning =
+                    self.warning_ms().filter(|_| self.step == Step::Running && !self.is_warned);
                 warning.into_iter().chain(self.end_ms()).min()
             }
         }
@@ -262,11 +280,13 @@ impl AttemptMachine {
     }
 
     fn is_over_time(&self, now_ms: u64) -> bool {
-        self.plan.wall_clock_ms.is_some_and(|limit_ms| now_ms.saturating_sub(self.started_ms) >= limit_ms)
+        self.plan
+            .wall_clock_ms
+            .is_some_and(|limit_ms| now_ms.saturating_sub(self.started_ms) >= limit_ms)
     }
 
-    /// When to warn of the time limit. `None` if the limit is shorter than the warning period, because the task would be warned as soon as
-    /// it starts.
+    /// When to warn of the time limit. `None` if the limit is shorter than the warning period,
+    /// because the task would be warned as soon as it starts.
     fn warning_ms(&self) -> Option<u64> {
         let before = self.plan.wall_clock_ms?.checked_sub(self.plan.warn_before_ms?)?;
         (before > 0).then(|| self.started_ms.saturating_add(before))
@@ -286,7 +306,9 @@ impl AttemptMachine {
                 Effects::new()
             }
             (_, Input::Tick) => self.tick(now_ms),
-            (Step::Running, Input::Kill(KillReason::Requeued)) if self.requeue_ms.is_some() => Effects::new(),
+            (Step::Running, Input::Kill(KillReason::Requeued)) if self.requeue_ms.is_some() => {
+                Effects::new()
+            }
             (Step::Running, Input::Kill(reason))
                 if self.plan.warns_of(reason) && self.ending.is_none() && !self.is_warned =>
             {
@@ -295,7 +317,8 @@ impl AttemptMachine {
                 smallvec![Effect::Warn]
             }
             (_, Input::Kill(reason)) => {
-                // Give a fenced (outdated) attempt no grace period, because its task may already run elsewhere.
+                // Give a fenced (outdated) attempt no grace period, because its task may already
+                // run elsewhere.
                 let grace_ms = if reason == KillReason::Fenced { 0 } else { self.plan.grace_ms };
                 self.end(Ending::Killed, grace_ms)
             }
@@ -320,8 +343,12 @@ impl AttemptMachine {
             (Step::Fetching, Input::Fetched(Err(failure))) => self.finish_early(failure),
             (Step::Fetching, Input::Fetched(Ok(()))) => self.launch(),
             (Step::Running, Input::Process(end)) => self.process_ended(now_ms, end),
-            (Step::Preparing | Step::Fetching | Step::Running, Input::NoRoom { why, survivors }) => {
-                let outcome = self.ending.map_or_else(|| lost(why), |ending| outcome_of(ending, None));
+            (
+                Step::Preparing | Step::Fetching | Step::Running,
+                Input::NoRoom { why, survivors },
+            ) => {
+                let outcome =
+                    self.ending.map_or_else(|| lost(why), |ending| outcome_of(ending, None));
                 self.finish(outcome, survivors)
             }
             (Step::Running, Input::Coordinated) if self.ending.is_none() => {
@@ -352,7 +379,8 @@ impl AttemptMachine {
         smallvec![Effect::Launch]
     }
 
-    /// Handles a failure before the process started. A pending request to end the attempt takes precedence.
+    /// Handles a failure before the process started. A pending request to end the attempt takes
+    /// precedence.
     fn finish_early(&mut self, failure: FailureInfo) -> Effects {
         let outcome = match self.ending {
             Some(ending) => outcome_of(ending, None),
@@ -371,7 +399,8 @@ impl AttemptMachine {
             return Effects::new();
         }
         if let Step::Uploading { result, survivors, .. } = self.step {
-            let failure = FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour");
+            let failure =
+                FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour");
             let mut effects = smallvec![Effect::CancelTransfer];
             effects.extend(self.finish(uploaded(result, Some(failure)), survivors));
             return effects;
@@ -386,7 +415,8 @@ impl AttemptMachine {
         self.end(Ending::WallClock, self.plan.grace_ms)
     }
 
-    /// Ends the attempt from outside. A kill or a host shutdown takes precedence over a time limit that has just expired.
+    /// Ends the attempt from outside. A kill or a host shutdown takes precedence over a time limit
+    /// that has just expired.
     fn end(&mut self, ending: Ending, grace_ms: u64) -> Effects {
         let before = self.ending.replace(ending);
         let is_only_warned = self.requeue_ms.take().is_some();
@@ -430,7 +460,9 @@ impl AttemptMachine {
             ProcessEnd::NotSpawned { error: SpawnError::Launch, message } => {
                 return self.finish_early(FailureInfo::user("CommandLaunchFailed", message));
             }
-            ProcessEnd::NotSpawned { error: SpawnError::Refused, message } if message == LEASE_OVER => {
+            ProcessEnd::NotSpawned { error: SpawnError::Refused, message }
+                if message == LEASE_OVER =>
+            {
                 return self.finish(interrupted(None, RestartCause::LeaseExpired), 0);
             }
             ProcessEnd::NotSpawned { error: SpawnError::Refused, message } => {
@@ -451,14 +483,16 @@ impl AttemptMachine {
             | (Cause::Asked, Some(ending @ Ending::ShutDown)) => {
                 return self.finish(outcome_of(ending, Some(exit_code)), survivors);
             }
-            // Count this as a timeout: without a worker, the keeper enforces the time limit of attempts that outlive the
-            // lease.
+            // Count this as a timeout: without a worker, the keeper enforces the time limit of
+            // attempts that outlive the lease.
             (Cause::Deadline, _) if self.plan.outlives_lease && self.is_over_time(now_ms) => {
                 Ended::WallClock(Some(exit_code))
             }
-            // The host was out of contact for longer than its lease, which does not count as a fault of the node.
+            // The host was out of contact for longer than its lease, which does not count as a
+            // fault of the node.
             (Cause::Deadline, _) => {
-                return self.finish(interrupted(Some(exit_code), RestartCause::LeaseExpired), survivors);
+                return self
+                    .finish(interrupted(Some(exit_code), RestartCause::LeaseExpired), survivors);
             }
             (Cause::Asked, Some(Ending::WallClock)) => Ended::WallClock(Some(exit_code)),
             // The keeper of a release was stopped; it announces no shutdown.
@@ -473,7 +507,8 @@ impl AttemptMachine {
         if uploads.is_empty() {
             return self.finish(uploaded(result, None), survivors);
         }
-        self.step = Step::Uploading { result, limit_ms: now_ms.saturating_add(UPLOAD_LIMIT_MS), survivors };
+        self.step =
+            Step::Uploading { result, limit_ms: now_ms.saturating_add(UPLOAD_LIMIT_MS), survivors };
         smallvec![Effect::Upload(uploads)]
     }
 
@@ -497,7 +532,9 @@ impl AttemptMachine {
 
 fn uploaded(result: Ended, failure: Option<FailureInfo>) -> AttemptOutcome {
     match result {
-        Ended::Exited(exit_code) => AttemptOutcome::Exited { exit_code, upload: failure.map(Box::new) },
+        Ended::Exited(exit_code) => {
+            AttemptOutcome::Exited { exit_code, upload: failure.map(Box::new) }
+        }
         Ended::WallClock(exit_code) => AttemptOutcome::WallClock { exit_code },
         Ended::OverMemory { used_mib, limit_mib } => {
             AttemptOutcome::OverMemory { exit_code: KILLED, used_mib, limit_mib }

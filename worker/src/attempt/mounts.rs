@@ -1,7 +1,9 @@
-//! Mounts of pools: shares that the machine has mounted already appear below `AZ_BATCH_NODE_MOUNTS_DIR`.
+//! Mounts of pools: shares that the machine has mounted already appear below
+//! `AZ_BATCH_NODE_MOUNTS_DIR`.
 //!
-//! The worker mounts nothing: that needs root and credentials, and deleting a node's files must never descend into a share. It creates a
-//! symlink instead. If the share is missing, the node reports an error and does not give tasks an empty directory.
+//! The worker mounts nothing: that needs root and credentials, and deleting a node's files must
+//! never descend into a share. It creates a symlink instead. If the share is missing, the node
+//! reports an error and does not give tasks an empty directory.
 
 use lote_shared::model::FailureInfo;
 use std::fs;
@@ -16,17 +18,21 @@ const MOUNTS: &str = "/proc/self/mountinfo";
 /// Creates a symlink to the share at `path` below the node's root.
 pub fn show(root: &Path, share: &str, path: &Path) -> Result<(), FailureInfo> {
     let failed = |message: String| {
-        FailureInfo::user(FAILURE, message).with("Source", share).with("Path", path.display().to_string())
+        FailureInfo::user(FAILURE, message)
+            .with("Source", share)
+            .with("Path", path.display().to_string())
     };
     if let Some(container) = share.strip_prefix("blobfuse:") {
         return Err(failed(format!(
-            "the container `{container}` cannot be mounted; name it in resource files and output files, or let tasks use it \
-             (`lote pool create --containers`)"
+            "the container `{container}` cannot be mounted; name it in resource files and output \
+             files, or let tasks use it (`lote pool create --containers`)"
         )));
     }
     let table = fs::read_to_string(MOUNTS).map_err(|error| failed(format!("{MOUNTS}: {error}")))?;
     let there = find(&table, share).ok_or_else(|| {
-        failed(format!("this machine has not mounted `{share}`; mount it there, then reboot the node"))
+        failed(format!(
+            "this machine has not mounted `{share}`; mount it there, then reboot the node"
+        ))
     })?;
     let link = root.join("fsmounts").join(path);
     let place = || {
@@ -55,7 +61,8 @@ fn find(table: &str, share: &str) -> Option<PathBuf> {
     table.lines().rev().find_map(place)
 }
 
-/// Normalises a share's name, so that `\\server\share`, `//server/share/` and `https://server/share` compare equal.
+/// Normalises a share's name, so that `\\server\share`, `//server/share/` and
+/// `https://server/share` compare equal.
 fn plain(share: &str) -> String {
     let text = share.replace('\\', "/");
     let text = text.strip_prefix("https:").or(text.strip_prefix("http:")).unwrap_or(&text);
@@ -63,7 +70,8 @@ fn plain(share: &str) -> String {
         Some(rest) => (rest, true),
         None => (text, false),
     };
-    let kept = if text.len() > 1 && !text.ends_with(":/") { text.trim_end_matches('/') } else { text };
+    let kept =
+        if text.len() > 1 && !text.ends_with(":/") { text.trim_end_matches('/') } else { text };
     // Host names and Windows share names are case-insensitive.
     match (is_windows, kept.split_once(':')) {
         (true, _) => format!("//{}", kept.to_lowercase()),
@@ -77,8 +85,10 @@ fn unescaped(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
-        let octal =
-            after.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
+        let octal = after
+            .get(..3)
+            .filter(|_| *first == b'\\')
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
             Some(byte) => {
                 out.push(byte);
@@ -99,10 +109,10 @@ mod tests {
 
     #[test]
     fn a_share_is_found_by_any_spelling() {
-        let table = "36 25 0:32 / /mnt/old rw - nfs4 nas:/scene rw\n\
-                     37 25 0:33 / /mnt/the\\040scene rw shared:7 - nfs4 nas:/scene rw\n\
-                     38 25 0:33 /part /mnt/part rw - nfs4 nas:/other rw\n\
-                     39 25 0:34 / /mnt/win rw - cifs //Server/Share rw\n";
+        let table = "36 25 0:32 / /mnt/old rw - nfs4 nas:/scene rw\n37 25 0:33 / \
+                     /mnt/the\\040scene rw shared:7 - nfs4 nas:/scene rw\n38 25 0:33 /part \
+                     /mnt/part rw - nfs4 nas:/other rw\n39 25 0:34 / /mnt/win rw - cifs \
+                     //Server/Share rw\n";
         let place = |share: &str| find(table, share).map(|path| path.display().to_string());
         for share in ["nas:/scene", "NAS:/scene/"] {
             assert_eq!(place(share).as_deref(), Some("/mnt/the scene"), "{share}");

@@ -1,4 +1,5 @@
-//! The notices that users of Slurm expect at the end of a job: a line in its output, and a mail. Pure.
+//! The notices that users of Slurm expect at the end of a job: a line in its output, and a mail.
+//! Pure.
 
 use lote_shared::model::{AttemptOutcome, Timestamp};
 use lote_shared::protocol::host::KillReason;
@@ -19,7 +20,8 @@ pub struct RunEnd<'a> {
 }
 
 impl RunEnd<'_> {
-    /// Returns the line to append to the job's output. Keep its upper-case words and `oom_kill`: programs search for them.
+    /// Returns the line to append to the job's output. Keep its upper-case words and `oom_kill`:
+    /// programs search for them.
     pub fn line(&self) -> Option<String> {
         let RunEnd { job, host, at, .. } = self;
         let cancelled = format!("*** JOB {job} ON {host} CANCELLED AT {at}");
@@ -28,28 +30,36 @@ impl RunEnd<'_> {
                 format!("{cancelled} ***")
             }
             (AttemptOutcome::Killed { .. }, Some(KillReason::Idle)) => {
-                format!("{cancelled} DUE TO PREEMPTION *** It left its GPUs idle while another job waited.")
+                format!(
+                    "{cancelled} DUE TO PREEMPTION *** It left its GPUs idle while another job \
+                     waited."
+                )
             }
             (AttemptOutcome::WallClock { .. }, _) => {
                 let run = duration(self.run_ms);
                 let limit = duration(self.limit_ms?);
                 format!(
-                    "{cancelled} DUE TO TIME LIMIT *** It ran for {run}, and its limit is {limit} (--time)."
+                    "{cancelled} DUE TO TIME LIMIT *** It ran for {run}, and its limit is {limit} \
+                     (--time)."
                 )
             }
             (AttemptOutcome::OverMemory { used_mib, limit_mib, .. }, _) => format!(
-                "oom_kill: job {job} exceeded its memory limit. It used {used_mib} MiB, and its limit is {limit_mib} MiB (--mem)."
+                "oom_kill: job {job} exceeded its memory limit. It used {used_mib} MiB, and its \
+                 limit is {limit_mib} MiB (--mem)."
             ),
             _ => return None,
         };
         Some(format!("lote: error: {text}\n"))
     }
 
-    /// Returns the `--mail-type` events that this outcome triggers, and the text for the mail's subject.
+    /// Returns the `--mail-type` events that this outcome triggers, and the text for the mail's
+    /// subject.
     pub fn mail(&self) -> (&'static [Event], String) {
         const FAILURE: &[Event] = &[Event::End, Event::Fail];
         let (events, state): (&[Event], String) = match (self.outcome, self.killed) {
-            (AttemptOutcome::Exited { exit_code: 0, .. }, _) => (&[Event::End], "Ended, COMPLETED".into()),
+            (AttemptOutcome::Exited { exit_code: 0, .. }, _) => {
+                (&[Event::End], "Ended, COMPLETED".into())
+            }
             (AttemptOutcome::Exited { exit_code, .. }, _) => {
                 (FAILURE, format!("Failed, ExitCode {exit_code}"))
             }

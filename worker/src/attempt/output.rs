@@ -1,8 +1,9 @@
 //! Redirects a task's output to files that belong to the task's user.
 //!
-//! A task with a `Process` opens its files itself (the keeper's `setup`). The files of `outputTo`, from the Azure Batch API, are opened twice.
-//! The worker opens them first with the user's rights, so that it can report why they cannot be opened. Then a wrapper shell opens them,
-//! because the keeper creates files only in the task's directory.
+//! A task with a `Process` opens its files itself (the keeper's `setup`). The files of `outputTo`,
+//! from the Azure Batch API, are opened twice. The worker opens them first with the user's rights,
+//! so that it can report why they cannot be opened. Then a wrapper shell opens them, because the
+//! keeper creates files only in the task's directory.
 
 use crate::beneath::open_without_magic;
 use crate::user_process;
@@ -15,17 +16,20 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
-/// The timeout for opening output files. Without it, an unreachable file server would make the task impossible to end.
+/// The timeout for opening output files. Without it, an unreachable file server would make the task
+/// impossible to end.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
 /// How much of a stream's end is searched. A long stack trace may follow the reason.
 const TAIL_BYTES: u64 = 32 * 1_024;
 
-/// Refuses output redirection if the task's user exists only for a pool, because such a user has no files outside the node.
+/// Refuses output redirection if the task's user exists only for a pool, because such a user has no
+/// files outside the node.
 pub fn check_user(user: Option<&User>) -> Result<(), FailureInfo> {
     if user.is_some_and(User::is_of_pool) {
         return Err(FailureInfo::user(
             "CommandLaunchFailed",
-            "the output of a task goes to files of a user only if the task runs as that user: with --here, or on workers that run as them",
+            "the output of a task goes to files of a user only if the task runs as that user: \
+             with --here, or on workers that run as them",
         ));
     }
     Ok(())
@@ -54,7 +58,8 @@ fn open(path: &str, append: bool) -> io::Result<()> {
     let truncation = if append { OFlags::empty() } else { OFlags::TRUNC };
     match open_plainly(path, OFlags::WRONLY | truncation) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => match File::create_new(path) {
-            // Another task has just made the file, or a link names a file that the wrapper shell will make.
+            // Another task has just made the file, or a link names a file that the wrapper shell
+            // will make.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             made => made.map(drop),
         },
@@ -64,7 +69,8 @@ fn open(path: &str, append: bool) -> io::Result<()> {
     }
 }
 
-/// Opens a path that a user has named. Refuses `/dev/stderr` and `/proc`, which would show this process instead of the task.
+/// Opens a path that a user has named. Refuses `/dev/stderr` and `/proc`, which would show this
+/// process instead of the task.
 fn open_plainly(path: &str, flags: OFlags) -> io::Result<File> {
     // Do not block on a pipe without a reader, or acquire a controlling terminal.
     let file = open_without_magic(path.as_ref(), flags | OFlags::NONBLOCK | OFlags::NOCTTY)?;
@@ -114,8 +120,12 @@ pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
         (None, None) => return command,
         (Some(stdout), None) => (r#"exec "$@" >> "$0""#, vec![stdout]),
         (None, Some(stderr)) => (r#"exec "$@" 2>> "$0""#, vec![stderr]),
-        (Some(stdout), Some(stderr)) if stdout == stderr => (r#"exec "$@" >> "$0" 2>&1"#, vec![stdout]),
-        (Some(stdout), Some(stderr)) => (r#"exec 2>> "$1"; shift; exec "$@" >> "$0""#, vec![stdout, stderr]),
+        (Some(stdout), Some(stderr)) if stdout == stderr => {
+            (r#"exec "$@" >> "$0" 2>&1"#, vec![stdout])
+        }
+        (Some(stdout), Some(stderr)) => {
+            (r#"exec 2>> "$1"; shift; exec "$@" >> "$0""#, vec![stdout, stderr])
+        }
     };
     let shell = ["/bin/sh", "-c", script].map(str::to_owned);
     shell.into_iter().chain(paths.into_iter().cloned()).chain(command).collect()
@@ -148,9 +158,15 @@ mod tests {
         };
         let told = |a: &str, b: &str, left: &str| (a.to_owned(), b.to_owned(), left.to_owned());
         assert_eq!(run(to(Some(&a), Some(&b), false)).await, told("out\n", "an error\n", ""));
-        assert_eq!(run(to(Some(&a), None, true)).await, told("out\nout\n", "an error\n", "an error\n"));
+        assert_eq!(
+            run(to(Some(&a), None, true)).await,
+            told("out\nout\n", "an error\n", "an error\n")
+        );
         assert_eq!(run(to(None, Some(&b), false)).await, told("out\nout\n", "an error\n", "out\n"));
-        assert_eq!(run(to(Some(&a), Some(&a), false)).await, told("out\nan error\n", "an error\n", ""));
+        assert_eq!(
+            run(to(Some(&a), Some(&a), false)).await,
+            told("out\nan error\n", "an error\n", "")
+        );
         assert_eq!(run(to(Some("/dev/null"), Some("/dev/null"), false)).await.2, "");
     }
 
@@ -161,9 +177,11 @@ mod tests {
         fs::write(log.path(), "the worker's").unwrap();
 
         let number = log.as_file().as_raw_fd();
-        for path in
-            [format!("/dev/fd/{number}"), format!("/proc/self/fd/{number}"), "/proc/self/environ".to_owned()]
-        {
+        for path in [
+            format!("/dev/fd/{number}"),
+            format!("/proc/self/fd/{number}"),
+            "/proc/self/environ".to_owned(),
+        ] {
             assert!(read_end(&path, None).is_err() && append(&path, None, "x").is_err(), "{path}");
             let _ = open(&path, false);
         }
@@ -175,11 +193,18 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("none/x.out").to_str().unwrap().to_owned();
         let failure = prepare(to(Some("/dev/null"), Some(&path), true), None).await.unwrap_err();
-        assert!(failure.message.contains(&path) && failure.message.contains("No such file"), "{failure:?}");
+        assert!(
+            failure.message.contains(&path) && failure.message.contains("No such file"),
+            "{failure:?}"
+        );
         if rustix::process::geteuid().is_root() {
             let alice = crate::keeper::wire::Credentials { user: 1_001, group: 1_001, also: 1_001 };
-            let alice =
-                User { name: "alice".to_owned(), credentials: alice, groups: vec![], is_person: false };
+            let alice = User {
+                name: "alice".to_owned(),
+                credentials: alice,
+                groups: vec![],
+                is_person: false,
+            };
             let own = folder.path().join("x.out").to_str().unwrap().to_owned();
             let refused = prepare(to(Some(&own), None, true), Some(alice)).await.unwrap_err();
             assert!(refused.message.contains("Permission denied"), "{refused:?}");

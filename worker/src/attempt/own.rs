@@ -1,16 +1,20 @@
-//! [`Source`] and [`Sink`] for the cluster's own storage: chunks over `/lote/data/1` instead of HTTP.
+//! [`Source`] and [`Sink`] for the cluster's own storage: chunks over `/lote/data/1` instead of
+//! HTTP.
 //!
-//! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an endpoint is resolved, with its signature, at
-//! the coordinator that sent the last `Welcome`, or at any reachable one. The blob's chunks go into the host's shared cache, from which the
-//! file is written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache, and only chunks that the
-//! coordinator lacks are sent before the blob is committed. All other URLs use HTTP. A known endpoint never falls back to HTTP: an
-//! unreachable coordinator or a broken stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
+//! Coordinators name the storage endpoints in their `Welcome` messages. A URL below such an
+//! endpoint is resolved, with its signature, at the coordinator that sent the last `Welcome`, or at
+//! any reachable one. The blob's chunks go into the host's shared cache, from which the file is
+//! written, so later fetches transfer only missing chunks. Outputs are chunked in the same cache,
+//! and only chunks that the coordinator lacks are sent before the blob is committed. All other URLs
+//! use HTTP. A known endpoint never falls back to HTTP: an unreachable coordinator or a broken
+//! stream is a transient fault. Before the worker's first `Welcome`, when only adopted tasks run,
 //! downloads use HTTP and uploads wait.
 //!
-//! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated (fenced). So it never overwrites the
-//! next attempt's output. Other URLs have no such protection.
+//! An upload to the cluster's storage names its attempt, and is refused if the attempt is outdated
+//! (fenced). So it never overwrites the next attempt's output. Other URLs have no such protection.
 //!
-//! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and fetched again.
+//! The cache survives crashes, but nothing depends on it: a torn or missing chunk is noticed and
+//! fetched again.
 
 mod results;
 
@@ -38,17 +42,21 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in memory.
+/// The maximum number of concurrent streams, half of a peer's limit; each holds a few chunks in
+/// memory.
 const CONVERSATIONS_MAX: usize = 8;
 
 /// The connection timeout, after which the next coordinator is tried.
 const OPEN_WITHIN: Duration = Duration::from_secs(3);
-/// How long an upload waits for the worker's first `Welcome` message from a coordinator before the upload is retried.
+/// How long an upload waits for the worker's first `Welcome` message from a coordinator before the
+/// upload is retried.
 const WELCOME_WITHIN: Duration = Duration::from_secs(60);
-/// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per account and host name.
+/// The maximum number of storage endpoints to remember. A coordinator announces an endpoint per
+/// account and host name.
 const ENDPOINTS_MAX: usize = 1_024;
 
-/// The location of the cluster's own storage, from the coordinators' `Welcome` messages. Clones share their state.
+/// The location of the cluster's own storage, from the coordinators' `Welcome` messages. Clones
+/// share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Home {
     told: Arc<Mutex<Option<StorageRoutes>>>,
@@ -62,8 +70,8 @@ struct StorageRoutes {
     peer: PeerId,
     /// The coordinators to try if `peer` is unreachable.
     others: Vec<PeerId>,
-    /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier leader still use them, and every
-    /// coordinator serves every blob.
+    /// The storage URLs, newest first. Old URLs stay while there is room: tasks from an earlier
+    /// leader still use them, and every coordinator serves every blob.
     endpoints: Vec<String>,
 }
 
@@ -96,7 +104,8 @@ impl Home {
     /// Records a coordinator and its storage endpoints, which are URLs without a trailing slash.
     pub fn set(&self, peer: PeerId, mut endpoints: Vec<String>) {
         let mut home = self.told.lock();
-        let (before, others) = home.take().map(|told| (told.endpoints, told.others)).unwrap_or_default();
+        let (before, others) =
+            home.take().map(|told| (told.endpoints, told.others)).unwrap_or_default();
         let before = before.into_iter().filter(|end| !endpoints.contains(end)).collect::<Vec<_>>();
         endpoints.extend(before);
         endpoints.truncate(ENDPOINTS_MAX);
@@ -115,7 +124,8 @@ impl Home {
         self.told.lock().iter().flat_map(StorageRoutes::peers).collect()
     }
 
-    /// For a URL of the cluster's own storage, returns the coordinators to try, in order, and the normalised URL.
+    /// For a URL of the cluster's own storage, returns the coordinators to try, in order, and the
+    /// normalised URL.
     fn of(&self, url: &str) -> Option<(Vec<PeerId>, String)> {
         let url = String::from(Url::parse(url).ok()?);
         let home = self.told.lock();
@@ -161,7 +171,8 @@ impl OwnStore {
         &self.cache
     }
 
-    /// Fetches all chunks of `content` into the cache. The caller must prevent eviction with `ChunkStore::hold`.
+    /// Fetches all chunks of `content` into the cache. The caller must prevent eviction with
+    /// `ChunkStore::hold`.
     pub async fn fetch_content(&self, content: Manifest) -> Result<(), Error> {
         let is_here = || {
             let cache = self.cache.clone();
@@ -170,14 +181,18 @@ impl OwnStore {
         let peers = self.home.peers();
         if let Some(coordinator) = peers.first().filter(|_| content.length >= LEAST)
             && !is_here().await?
-            && let Err(error) = self.swarm.turn(content.root).await?.bring(*coordinator, &content, None).await
+            && let Err(error) =
+                self.swarm.turn(content.root).await?.bring(*coordinator, &content, None).await
         {
             tracing::info!(%error, "other hosts did not deliver a tree; fetching the rest from a coordinator");
         }
         if is_here().await? {
             return Ok(());
         }
-        self.converse(&peers, async |client| client.fetch(&self.cache, &content).await.map_err(failed)).await
+        self.converse(&peers, async |client| {
+            client.fetch(&self.cache, &content).await.map_err(failed)
+        })
+        .await
     }
 
     /// Opens a stream to the first reachable coordinator, since each serves every blob.
@@ -204,7 +219,8 @@ impl OwnStore {
         peers: &[PeerId],
         talk: impl AsyncFnOnce(&mut Conversation) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let _place = self.room.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        let _place =
+            self.room.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
         self.talk(self.open(peers, Protocol::Data).await, talk).await
     }
 
@@ -214,15 +230,16 @@ impl OwnStore {
         talk: impl AsyncFnOnce(&mut Conversation) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let stream = stream.map_err(|error| match error {
-            OpenError::Timeout | OpenError::Unreachable { .. } | OpenError::NotServed | OpenError::Busy => {
-                Error::Away(format!("no coordinator takes files: {error}"))
-            }
+            OpenError::Timeout
+            | OpenError::Unreachable { .. }
+            | OpenError::NotServed
+            | OpenError::Busy => Error::Away(format!("no coordinator takes files: {error}")),
             error => Error::Broken(format!("no stream to a coordinator: {error}")),
         })?;
         let mut client = Client::new(Patient::new(stream, self.idle));
         let result = talk(&mut client).await;
-        // Close cleanly only on success. After an error the stream may be mid-message, and dropping the stream signals the error to the
-        // peer.
+        // Close cleanly only on success. After an error the stream may be mid-message, and dropping
+        // the stream signals the error to the peer.
         if result.is_ok() {
             client.end().await;
             client.into_inner().into_inner().close().await;
@@ -237,12 +254,14 @@ impl OwnStore {
         self.converse(peers, resolve).await
     }
 
-    /// Resolves the files and prefetches the small ones. Small files that many hosts may need come as one bundle from the peer that the
-    /// coordinator names, as a large file does.
+    /// Resolves the files and prefetches the small ones. Small files that many hosts may need come
+    /// as one bundle from the peer that the coordinator names, as a large file does.
     async fn gather_files(&self, mut files: Vec<FileToFetch>) -> Vec<FileToFetch> {
         let owned: Vec<_> = files.iter().map(|file| self.home.of(&file.url)).collect();
-        // Check read access, since a signature may allow only listing. One check is enough: the signature covers all listed blobs.
-        let listed = files.iter().zip(&owned).find_map(|(file, own)| file.content.and(own.as_ref()));
+        // Check read access, since a signature may allow only listing. One check is enough: the
+        // signature covers all listed blobs.
+        let listed =
+            files.iter().zip(&owned).find_map(|(file, own)| file.content.and(own.as_ref()));
         if let Some((peers, url)) = listed
             && let Err(error) = self.resolve(peers, url).await
         {
@@ -260,7 +279,12 @@ impl OwnStore {
         // A single file is resolved later, by its fetch.
         let resolved: Vec<_> = match files.len() {
             0 | 1 => Vec::new(),
-            _ => stream::iter(unknown.collect::<Vec<_>>()).buffered(CONVERSATIONS_MAX).collect().await,
+            _ => {
+                stream::iter(unknown.collect::<Vec<_>>())
+                    .buffered(CONVERSATIONS_MAX)
+                    .collect()
+                    .await
+            }
         };
         for (at, content) in resolved {
             files[at].content = content;
@@ -292,7 +316,8 @@ impl OwnStore {
     ) -> Result<u64, Error> {
         // This guard prevents eviction of the chunks from the cache until the file is written.
         let _hold = self.cache.hold();
-        // A large file comes from the peer that the coordinator names. The stream is closed first, so that it blocks no other transfer.
+        // A large file comes from the peer that the coordinator names. The stream is closed first,
+        // so that it blocks no other transfer.
         let manifest = match content {
             Some(manifest) => manifest,
             None => {
@@ -310,17 +335,19 @@ impl OwnStore {
             return Ok(manifest.length);
         }
         if !self.lay_here(manifest, target, mode, false).await? {
-            // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache evicted a chunk.
-            let fetch =
-                async |client: &mut Conversation| client.fetch(&self.cache, &manifest).await.map_err(failed);
+            // Fetch the rest from a coordinator: peers did not deliver every chunk, or the cache
+            // evicted a chunk.
+            let fetch = async |client: &mut Conversation| {
+                client.fetch(&self.cache, &manifest).await.map_err(failed)
+            };
             self.converse(peers, fetch).await?;
             self.lay_here(manifest, target, mode, true).await?;
         }
         Ok(manifest.length)
     }
 
-    /// Writes a file from the cache in one blocking call, as there may be thousands of small files. A missing chunk gives false, or an
-    /// error if `must` is set.
+    /// Writes a file from the cache in one blocking call, as there may be thousands of small files.
+    /// A missing chunk gives false, or an error if `must` is set.
     async fn lay_here(
         &self,
         manifest: Manifest,
@@ -335,12 +362,14 @@ impl OwnStore {
                 return Ok(false);
             }
             let file = laying::create(&target, mode)?;
-            lay_down(&cache, &Arriving::default(), &manifest, (file, None), &Coming::over()).map(|()| true)
+            lay_down(&cache, &Arriving::default(), &manifest, (file, None), &Coming::over())
+                .map(|()| true)
         };
         blocking(lay).await
     }
 
-    /// Downloads from peers, and writes the file as chunks arrive. Returns false if any chunk did not arrive.
+    /// Downloads from peers, and writes the file as chunks arrive. Returns false if any chunk did
+    /// not arrive.
     async fn follow(
         &self,
         peers: &[PeerId],
@@ -396,7 +425,9 @@ impl OwnStore {
     ) -> Result<Page, Error> {
         let from = from.unwrap_or_default();
         let (blobs, next) = self
-            .converse(peers, async |client| client.list(url, prefix, from, LIST_MAX).await.map_err(failed))
+            .converse(peers, async |client| {
+                client.list(url, prefix, from, LIST_MAX).await.map_err(failed)
+            })
             .await?;
         let listed = |(name, blob): (String, data::Blob)| Listed {
             name,
@@ -421,19 +452,24 @@ impl OwnStore {
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);
         let (manifest, digest) = blocking(move || {
-            let file = WhileWanted { file: std::fs::File::open(file).map_err(Error::Read)?, is_wanted };
-            FileWriter::cached(&cache, Digester(Md5::new())).copy_from(file).map_err(|error| match error {
-                chunks::Error::Io { source, .. } => Error::Read(source),
-                error => Error::Broken(error.to_string()),
+            let file =
+                WhileWanted { file: std::fs::File::open(file).map_err(Error::Read)?, is_wanted };
+            FileWriter::cached(&cache, Digester(Md5::new())).copy_from(file).map_err(|error| {
+                match error {
+                    chunks::Error::Io { source, .. } => Error::Read(source),
+                    error => Error::Broken(error.to_string()),
+                }
             })
         })
         .await?;
         headers.content_md5.get_or_insert_with(|| digest.0.finalize().into());
-        let _place = self.room.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
+        let _place =
+            self.room.acquire().await.map_err(|_| Error::Broken("the worker stops".into()))?;
         let (stream, producer) = match producer {
             None => (self.open(peers, Protocol::Data).await, None),
             Some(producer) => match self.open(peers, Protocol::Output).await {
-                // An older coordinator cannot refuse the uploads of outdated attempts, so use the older protocol.
+                // An older coordinator cannot refuse the uploads of outdated attempts, so use the
+                // older protocol.
                 Err(OpenError::NotServed) => (self.open(peers, Protocol::Data).await, None),
                 stream => (stream, Some(producer)),
             },
@@ -460,7 +496,9 @@ impl Source for OwnStore {
     ) -> BoxFuture<'a, Result<u64, Error>> {
         match self.home.of(&file.url) {
             Some((peers, url)) => {
-                Box::pin(async move { self.fetch_blob(&peers, &url, file.content, target, mode).await })
+                Box::pin(
+                    async move { self.fetch_blob(&peers, &url, file.content, target, mode).await },
+                )
             }
             None => self.others.fetch(file, target, mode),
         }
@@ -495,10 +533,12 @@ impl Sink for OwnStore {
         producer: Option<Producer>,
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            // Wait for the storage endpoints: an adopted task may end before the worker has a session, and over HTTP the cluster could not
-            // refuse an outdated attempt's upload.
+            // Wait for the storage endpoints: an adopted task may end before the worker has a
+            // session, and over HTTP the cluster could not refuse an outdated attempt's upload.
             if producer.is_some() && !self.home.is_known(WELCOME_WITHIN).await {
-                return Err(Error::Broken("no coordinator has said yet which storage is its own".into()));
+                return Err(Error::Broken(
+                    "no coordinator has said yet which storage is its own".into(),
+                ));
             }
             let own = self.blob_url(container, name).ok().and_then(|url| self.home.of(&url));
             match own {
@@ -512,10 +552,13 @@ impl Sink for OwnStore {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| Err(Error::Broken(error.to_string())))
 }
 
-/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled, and would delay the worker's exit.
+/// A file whose reads fail once the caller stops waiting. A blocking thread cannot be cancelled,
+/// and would delay the worker's exit.
 struct WhileWanted {
     file: std::fs::File,
     is_wanted: Weak<()>,
@@ -544,7 +587,10 @@ type Metadata = Vec<(String, String)>;
 fn blob_headers(headers: &[(String, String)]) -> Result<(BlobHeaders, Metadata), Error> {
     let find = |name: &str| {
         let value = |wanted: &str| {
-            headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.clone())
+            headers
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
+                .map(|(_, value)| value.clone())
         };
         value(&format!("x-ms-blob-{name}")).or_else(|| value(name))
     };

@@ -1,12 +1,14 @@
 //! Installs application packages, once per node (`files-and-storage.md` §8).
 //!
-//! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete. Attempts that need the same package at
-//! the same time wait for the first of them.
+//! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete.
+//! Attempts that need the same package at the same time wait for the first of them.
 
 use super::transfer::{FileToFetch, Retries, Source, retrying};
 use crate::removal::remove_tree;
 use crate::room;
-use lote_shared::model::{ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory};
+use lote_shared::model::{
+    ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
+};
 use lote_shared::package_zip;
 use lote_shared::turns::Turns;
 use rustix::fs::syncfs;
@@ -33,10 +35,12 @@ pub async fn deploy(
     url: &str,
     retries: Retries,
 ) -> Result<(), FailureInfo> {
-    let reference = PackageReference { application: application.clone(), version: Some(version.clone()) };
+    let reference =
+        PackageReference { application: application.clone(), version: Some(version.clone()) };
     let target = root.join(package_directory(application, version));
     let _turn = TURNS.of(target.clone()).lock_owned().await;
-    let failed = |error: String| failure(&reference, format!("the package could not be laid down: {error}"));
+    let failed =
+        |error: String| failure(&reference, format!("the package could not be laid down: {error}"));
     if tokio::fs::try_exists(&target).await.map_err(|error| failed(error.to_string()))? {
         return Ok(());
     }
@@ -54,7 +58,8 @@ pub async fn deploy(
             let to = unpacked.clone();
             let work = move || {
                 unpack(&from, &to)?;
-                // Sync before the rename, or a power loss could leave empty files. One `syncfs` is faster than a sync per file.
+                // Sync before the rename, or a power loss could leave empty files. One `syncfs` is
+                // faster than a sync per file.
                 syncfs(File::open(&to)?).map_err(io::Error::from)?;
                 Ok(fs::rename(&to, &target)?)
             };
@@ -73,8 +78,9 @@ pub async fn deploy(
 
 /// Removes the leftovers of installations that a worker's exit interrupted.
 pub fn clear_unfinished(root: &Path) {
-    let inside =
-        |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let inside = |folder: &Path| {
+        fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
     for path in inside(&root.join("applications")).flat_map(|application| inside(&application)) {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with('.') && (name.ends_with(".new") || name.ends_with(".zip")) {

@@ -1,4 +1,5 @@
-//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper starts it with. Pure.
+//! Turns a task's [`Process`] into the arguments and the [`UserSetup`] that the keeper starts it
+//! with. Pure.
 
 use lote_keeper::process::{ProcessSpec, UserSetup};
 use lote_shared::model::OutputTo;
@@ -22,28 +23,37 @@ pub struct LocalValues<'a> {
     pub earlier_output_suffix: Option<String>,
 }
 
-/// Returns the options of an `sbatch` job if it can skip the `lote slurm inside` wrapper, which takes longer than a short job. The wrapper
-/// is needed to find a job's other machines, to ignore a signal, and to open `--input`.
+/// Returns the options of an `sbatch` job if it can skip the `lote slurm inside` wrapper, which
+/// takes longer than a short job. The wrapper is needed to find a job's other machines, to ignore a
+/// signal, and to open `--input`.
 fn direct_order(process: &Process) -> Option<&Order> {
-    process
-        .slurm
-        .as_deref()
-        .filter(|order| order.nodes <= 1 && order.steps_signal.is_none() && order.rare().stdin.is_none())
+    process.slurm.as_deref().filter(|order| {
+        order.nodes <= 1 && order.steps_signal.is_none() && order.rare().stdin.is_none()
+    })
 }
 
-/// Sets Slurm's variables for a job that skips `lote slurm inside`. The new process adds its own process id.
-pub fn add_slurm_variables(process: &Process, now_s: u64, environment: &mut BTreeMap<String, String>) {
+/// Sets Slurm's variables for a job that skips `lote slurm inside`. The new process adds its own
+/// process id.
+pub fn add_slurm_variables(
+    process: &Process,
+    now_s: u64,
+    environment: &mut BTreeMap<String, String>,
+) {
     let Some(order) = direct_order(process) else { return };
     let here = Here { now_s, ..Here::read(|name| environment.get(name).cloned()) };
     // Remove inherited job variables: the submitter may have been inside another job.
     environment.retain(|name, _| !variables::is_of_a_job(name));
-    let own = variables::of_job(order, &here).into_iter().filter(|(name, _)| *name != variables::PROCESS_ID);
+    let own = variables::of_job(order, &here)
+        .into_iter()
+        .filter(|(name, _)| *name != variables::PROCESS_ID);
     environment.extend(own.map(|(name, value)| (name.to_owned(), value)));
 }
 
-/// Adds the setup to a spec whose arguments are the task's command line. The name of a script gives way to its interpreter and path.
+/// Adds the setup to a spec whose arguments are the task's command line. The name of a script gives
+/// way to its interpreter and path.
 pub fn add_setup(process: &Process, local: LocalValues<'_>, spec: &mut ProcessSpec) {
-    let file = process.start.file().map(|name| local.working.join(name).to_string_lossy().into_owned());
+    let file =
+        process.start.file().map(|name| local.working.join(name).to_string_lossy().into_owned());
     let is_direct = direct_order(process).is_some();
 
     let interpreter = match process.start {
@@ -68,7 +78,9 @@ pub fn add_setup(process: &Process, local: LocalValues<'_>, spec: &mut ProcessSp
         input: if process.start == Start::CommandWithInput { file } else { None },
         output: local.output,
         earlier_output_suffix: local.earlier_output_suffix,
-        failure_mark: Some(local.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned()),
+        failure_mark: Some(
+            local.working.join(super::traces::SETUP_MARK).to_string_lossy().into_owned(),
+        ),
         checks_tmpdir: process.checks_tmpdir,
         other_tmpdir: is_direct.then(|| variables::TMPDIR.to_owned()),
         id_variable: is_direct.then(|| variables::PROCESS_ID.to_owned()),

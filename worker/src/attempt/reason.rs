@@ -1,13 +1,15 @@
 //! Extracts the reason for a failure from the end of a command's output.
 //!
-//! Many programs print more after the reason: a stack trace, advice, their version. So each line gets a weight, and the last line with the
-//! greatest weight is the reason. A report of a child program's failure counts only if the child printed no reason itself.
+//! Many programs print more after the reason: a stack trace, advice, their version. So each line
+//! gets a weight, and the last line with the greatest weight is the reason. A report of a child
+//! program's failure counts only if the child printed no reason itself.
 
 use crate::layout::TaskLayout;
 
 /// The maximum length of a reason, in characters.
 pub const LENGTH_MAX: usize = 200;
-/// The maximum number of ordinary lines after an error line. An error with more is ignored, because it did not stop the command.
+/// The maximum number of ordinary lines after an error line. An error with more is ignored, because
+/// it did not stop the command.
 const TEXTS_AFTER: usize = 50;
 /// The minimum number of digits in a memory address; shorter numbers are ordinary values.
 const ADDRESS_MIN: usize = 6;
@@ -68,7 +70,8 @@ const OF_OTHERS: [&str; 13] = [
     "srun: error: ",
 ];
 /// Prefixes of MPI launchers' failure reports, which end at a line of dashes.
-const LAUNCHERS: [&str; 5] = ["MPI_ABORT was invoked", "Primary job ", "mpirun ", "mpiexec ", "prterun "];
+const LAUNCHERS: [&str; 5] =
+    ["MPI_ABORT was invoked", "Primary job ", "mpirun ", "mpiexec ", "prterun "];
 const LOGGED: [&str; 6] = ["arning:", "WARN", "INFO", "DEBUG", "[info]", "[debug]"];
 /// Phrases that mark a line as an error.
 const ERRORS: [&str; 19] = [
@@ -94,7 +97,8 @@ const ERRORS: [&str; 19] = [
     "cannot open compressed file '",
 ];
 /// Words that mark a line as an error if a colon follows.
-const LABELS: [&str; 8] = ["Error", "error", "Exception", "exception", "Fatal", "fatal", "Panic", "panic"];
+const LABELS: [&str; 8] =
+    ["Error", "error", "Exception", "exception", "Fatal", "fatal", "Panic", "panic"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Weight {
@@ -143,7 +147,8 @@ pub fn reason(stderr: &str, directories: &TaskLayout) -> String {
     best(stderr, Weight::Aside, directories)
 }
 
-/// Like [`reason`], for stdout. Most lines there are results, so only a line that names an error counts.
+/// Like [`reason`], for stdout. Most lines there are results, so only a line that names an error
+/// counts.
 pub fn error(stdout: &str, directories: &TaskLayout) -> String {
     best(stdout, Weight::Error, directories)
 }
@@ -188,7 +193,8 @@ fn lines(end: &str) -> Vec<Line<'_>> {
         let line = without_rank(line.strip_suffix('\r').unwrap_or(line));
         // Strip the tree drawing that Python puts before the lines of an exception group.
         let line = line.trim_start().strip_prefix("| ").unwrap_or(line);
-        // Keep only the text after a progress bar: the bar overwrites its line, and an error may follow on the same line.
+        // Keep only the text after a progress bar: the bar overwrites its line, and an error may
+        // follow on the same line.
         let (is_bar, line) = match line.rsplit_once('\r') {
             Some((_, last)) => (true, behind_bar(last)),
             None => (false, line),
@@ -232,7 +238,8 @@ impl Line<'_> {
         let begins = |with: &[&str]| with.iter().any(|with| self.text.starts_with(with));
         let has = |parts: &[&str]| parts.iter().any(|part| self.text.contains(part));
         let is_label = |label: &&str| is_before_colon(self.text, label);
-        let is_aside = begins(&ASIDE) || has(&[": note: "]) || (self.is_indented && begins(&FRAMES));
+        let is_aside =
+            begins(&ASIDE) || has(&[": note: "]) || (self.is_indented && begins(&FRAMES));
         let weight = if self.part == Part::Frame || (self.part == Part::Text && is_aside) {
             Weight::Aside
         } else if has(&OF_OTHERS) || self.text == "Aborted" {
@@ -257,12 +264,14 @@ fn is_before_colon(text: &str, end: &str) -> bool {
     text.match_indices(end).any(|(at, _)| text[at + end.len()..].trim_start().starts_with(':'))
 }
 
-/// Strips the rank that launchers of parallel programs put before each line: `[rank0]: `, `[host:1234] `, `[1,0]<stderr>:`.
+/// Strips the rank that launchers of parallel programs put before each line: `[rank0]: `,
+/// `[host:1234] `, `[1,0]<stderr>:`.
 fn without_rank(line: &str) -> &str {
     let Some((rank, rest)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) else {
         return line;
     };
-    let is_rank = rank.ends_with(|last: char| last.is_ascii_digit()) && !rank.contains(char::is_whitespace);
+    let is_rank =
+        rank.ends_with(|last: char| last.is_ascii_digit()) && !rank.contains(char::is_whitespace);
     let rest = rest.strip_prefix("<stderr>").unwrap_or(rest);
     let text = rest.strip_prefix(": ").or_else(|| rest.strip_prefix([':', ' ']));
     text.filter(|_| is_rank).unwrap_or(line)
@@ -276,7 +285,8 @@ fn behind_bar(line: &str) -> &str {
         .unwrap_or(line)
 }
 
-/// Strips the task's directory and memory addresses, so that the same failure reads the same in every task.
+/// Strips the task's directory and memory addresses, so that the same failure reads the same in
+/// every task.
 fn shortened(reason: &str, directories: &TaskLayout) -> String {
     let reason = reason
         .replace(&format!("{}/", directories.working().display()), "")

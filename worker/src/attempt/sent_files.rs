@@ -1,7 +1,9 @@
-//! Checks that the files of a task that runs as its submitter are the files that the submitter sent.
+//! Checks that the files of a task that runs as its submitter are the files that the submitter
+//! sent.
 //!
-//! Every holder of the account's key can replace a blob. The submitter's voucher covers the hash of a list, and the list has the hash of
-//! each file, in the format of `sha256sum`. The submitter wrote that list, so the check must run with the submitter's rights.
+//! Every holder of the account's key can replace a blob. The submitter's voucher covers the hash of
+//! a list, and the list has the hash of each file, in the format of `sha256sum`. The submitter
+//! wrote that list, so the check must run with the submitter's rights.
 
 use crate::beneath::open_beneath;
 use lote_shared::spec::process::{FileSums, SUMS_FILE};
@@ -18,8 +20,8 @@ use walkdir::WalkDir;
 const LINE_BYTES_MAX: u64 = 8 * 1_024;
 const READ_BYTES: usize = 64 * 1_024;
 
-/// Checks that `working` has the listed files, unchanged, and no others. Then removes the list, so that the command sees only its own
-/// files. Blocking.
+/// Checks that `working` has the listed files, unchanged, and no others. Then removes the list, so
+/// that the command sees only its own files. Blocking.
 pub fn verify(working: &Path, sums: &FileSums, cancel: &CancellationToken) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let folder = rustix::fs::open(working, flags, Mode::empty())?;
@@ -33,8 +35,12 @@ pub fn verify(working: &Path, sums: &FileSums, cancel: &CancellationToken) -> io
     for _ in 0..sums.count {
         let mut line = String::new();
         list.by_ref().take(LINE_BYTES_MAX).read_line(&mut line)?;
-        let Some((hash, name)) = line.strip_suffix('\n').and_then(|line| line.split_once("  ")) else {
-            return Err(io::Error::other(format!("{SUMS_FILE} is no list of {} hashes", sums.count)));
+        let Some((hash, name)) = line.strip_suffix('\n').and_then(|line| line.split_once("  "))
+        else {
+            return Err(io::Error::other(format!(
+                "{SUMS_FILE} is no list of {} hashes",
+                sums.count
+            )));
         };
         open(name, hash)?;
     }
@@ -42,12 +48,20 @@ pub fn verify(working: &Path, sums: &FileSums, cancel: &CancellationToken) -> io
     rustix::fs::unlinkat(&folder, SUMS_FILE, AtFlags::empty())?;
     let found = count_files(working)?;
     if found != u64::from(sums.count) {
-        return Err(io::Error::other(format!("the number of files is {found} instead of {}", sums.count)));
+        return Err(io::Error::other(format!(
+            "the number of files is {found} instead of {}",
+            sums.count
+        )));
     }
     Ok(())
 }
 
-fn open_verified(folder: &OwnedFd, name: &str, hash: &str, cancel: &CancellationToken) -> io::Result<File> {
+fn open_verified(
+    folder: &OwnedFd,
+    name: &str,
+    hash: &str,
+    cancel: &CancellationToken,
+) -> io::Result<File> {
     // Do not block on a pipe.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
     let mut file = File::from(open_beneath(folder.as_fd(), name.as_ref(), flags)?);
@@ -78,8 +92,8 @@ fn count_files(folder: &Path) -> io::Result<u64> {
     Ok(count)
 }
 
-/// The command that runs in place of a task whose files failed the check. So the task fails as after any other step of its setup: with
-/// exit code 126, and the reason in its stderr or terminal.
+/// The command that runs in place of a task whose files failed the check. So the task fails as
+/// after any other step of its setup: with exit code 126, and the reason in its stderr or terminal.
 pub fn refusal(reason: &str) -> Vec<String> {
     let script = r#"printf 'lote: files were changed on their way: %s\n' "$0" >&2; exit 126"#;
     ["/bin/sh", "-c", script, reason].map(str::to_owned).into()
@@ -120,7 +134,10 @@ mod tests {
             (SUMS_FILE, "lote-sums: its hash differs"),
             ("sub/.extra", "the number of files is 2 instead of 1"),
         ] {
-            assert_eq!(check("a", |working| fs::write(working.join(written), "theirs")).unwrap_err(), reason);
+            assert_eq!(
+                check("a", |working| fs::write(working.join(written), "theirs")).unwrap_err(),
+                reason
+            );
         }
 
         let renamed = check("a", |working| fs::rename(working.join("a"), working.join("b")));

@@ -1,4 +1,5 @@
-//! Gives jobs from Slurm's commands `srun` and the others. The submitter's own links may be on another machine.
+//! Gives jobs from Slurm's commands `srun` and the others. The submitter's own links may be on
+//! another machine.
 
 use lote_shared::spec::slurm::COMMANDS;
 use std::fs::{self, Permissions};
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 const FOLDER: &str = "slurm-commands";
 
-/// Appends the worker's links to a job's `PATH`. They come last, so that the user's own wrappers win.
+/// Appends the worker's links to a job's `PATH`. They come last, so that the user's own wrappers
+/// win.
 pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
     match provide(data_dir, program) {
         // A job that resubmits itself passes its `PATH` on.
@@ -20,7 +22,8 @@ pub fn add_to_path(path: &mut String, data_dir: &Path, program: &Path) {
     }
 }
 
-/// Makes the links that are missing or lead to the program of an earlier worker. Returns their folder.
+/// Makes the links that are missing or lead to the program of an earlier worker. Returns their
+/// folder.
 fn provide(data_dir: &Path, program: &Path) -> io::Result<PathBuf> {
     let folder = data_dir.join(FOLDER);
     let [.., made_last] = COMMANDS;

@@ -1,4 +1,5 @@
-//! Examines a failed attempt: finds the reason in its output, and checks whether it ran out of disk space.
+//! Examines a failed attempt: finds the reason in its output, and checks whether it ran out of disk
+//! space.
 //!
 //! Opening a file of the task may block, so this runs on a blocking thread.
 
@@ -57,7 +58,8 @@ pub fn are_wanted(input: &Input) -> bool {
 
 /// Examines a failed attempt's output and disk usage. Blocking.
 pub fn look(place: &TraceSources) -> Traces {
-    let (to, user) = place.output.as_ref().map_or((None, None), |(to, user)| (Some(to), user.as_ref()));
+    let (to, user) =
+        place.output.as_ref().map_or((None, None), |(to, user)| (Some(to), user.as_ref()));
     let end = |path: Option<&String>, stream: PathBuf| {
         let end = match path {
             Some(path) => output::read_end(path, user),
@@ -65,7 +67,8 @@ pub fn look(place: &TraceSources) -> Traces {
         };
         end.unwrap_or_default()
     };
-    // Read the default stderr file first: a process that failed before it redirected its output wrote the reason there.
+    // Read the default stderr file first: a process that failed before it redirected its output
+    // wrote the reason there.
     let mut stderr = end(None, place.directories.stderr());
     if let Some(path) = to.and_then(|to| to.stderr.as_ref()).filter(|_| stderr.is_empty()) {
         stderr = end(Some(path), place.directories.stderr());
@@ -80,8 +83,10 @@ pub fn look(place: &TraceSources) -> Traces {
     }
     let mut letter = [0];
     let mark = open_below(&place.node_root, &place.directories.working().join(SETUP_MARK));
-    let failed_step =
-        mark.and_then(|mut mark| mark.read_exact(&mut letter)).ok().and_then(|()| SetupStep::of(letter[0]));
+    let failed_step = mark
+        .and_then(|mut mark| mark.read_exact(&mut letter))
+        .ok()
+        .and_then(|()| SetupStep::of(letter[0]));
     Traces { end: stderr, reason, low, failed_step }
 }
 
@@ -105,7 +110,8 @@ impl Traces {
             ) => disk.is_spent(),
             _ => false,
         };
-        let cause = self.low.as_ref().filter(|(disk, _)| has_met(disk)).map(|(disk, own)| disk.cause(*own));
+        let cause =
+            self.low.as_ref().filter(|(disk, _)| has_met(disk)).map(|(disk, own)| disk.cause(*own));
         match (cause, input) {
             (Some(Cause::Others(why)), Input::Process(ProcessEnd::Exited { survivors, .. })) => {
                 (Input::NoRoom { why, survivors }, line)
@@ -166,7 +172,8 @@ mod tests {
             give(&directories.directory, Owner::of_process(alice, None)).unwrap();
             assert_eq!(look(&place).end, "own\n");
             let secret = folder.path().join("secret");
-            fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+            fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600))
+                .unwrap();
             fs::remove_file(&stream).unwrap();
             fs::hard_link(&secret, &stream).unwrap();
             assert_eq!(look(&place).end, "");
@@ -182,8 +189,10 @@ mod tests {
             reason: "cannot write".to_owned(),
             low: Some((Disk { free: room(free), kept: room(1 << 30) }, room(own))),
         };
-        let exited = |cause| Input::Process(ProcessEnd::Exited { exit_code: 1, cause, survivors: 2 });
-        let is_again = |traces: &Traces, input| matches!(traces.judge(input).0, Input::NoRoom { .. });
+        let exited =
+            |cause| Input::Process(ProcessEnd::Exited { exit_code: 1, cause, survivors: 2 });
+        let is_again =
+            |traces: &Traces, input| matches!(traces.judge(input).0, Input::NoRoom { .. });
         assert!(is_again(&traces(0, 0), exited(EndCause::Itself)));
         assert!(!is_again(&traces(0, 0), exited(EndCause::Asked)), "it was ended");
         assert!(
@@ -193,7 +202,8 @@ mod tests {
         let (input, said) = traces(0, 1 << 30).judge(exited(EndCause::Itself));
         assert_eq!(input, exited(EndCause::Itself));
         assert!(
-            said.starts_with("the task has filled the node's disk") && said.ends_with("; cannot write"),
+            said.starts_with("the task has filled the node's disk")
+                && said.ends_with("; cannot write"),
             "{said}"
         );
         let failed = |code: &str| Input::Fetched(Err(FailureInfo::server(code, "")));
@@ -201,6 +211,9 @@ mod tests {
             is_again(&traces(1 << 29, 0), failed("DiskFull"))
                 && !is_again(&traces(0, 0), failed("BlobNotFound"))
         );
-        assert!(!is_again(&Traces::default(), failed("DiskFull")), "the file is larger than the disk");
+        assert!(
+            !is_again(&Traces::default(), failed("DiskFull")),
+            "the file is larger than the disk"
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! The traits for downloads and uploads: [`Source`] and [`Sink`].
 //!
-//! `http` implements both for any URL. `own` wraps `http`: it recognises the cluster's own storage and hands everything else on. Content is
-//! streamed between network and disk; nothing here ever holds a whole file.
+//! `http` implements both for any URL. `own` wraps `http`: it recognises the cluster's own storage
+//! and hands everything else on. Content is streamed between network and disk; nothing here ever
+//! holds a whole file.
 
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
@@ -55,7 +56,9 @@ impl Error {
     pub fn http_status(&self) -> Option<u16> {
         match self {
             Error::NotFound => Some(404),
-            Error::Denied(status, _) | Error::Conflict(status) | Error::Status(status) => Some(*status),
+            Error::Denied(status, _) | Error::Conflict(status) | Error::Status(status) => {
+                Some(*status)
+            }
             _ => None,
         }
     }
@@ -95,14 +98,15 @@ pub struct Page {
 
 /// A store from which files are downloaded.
 pub trait Source: Send + Sync {
-    /// Prefetches the files if one batch is cheaper than separate fetches, and returns the files with any manifests found. Errors are left
-    /// for [`Source::fetch`] to report.
+    /// Prefetches the files if one batch is cheaper than separate fetches, and returns the files
+    /// with any manifests found. Errors are left for [`Source::fetch`] to report.
     fn gather(&self, files: Vec<FileToFetch>) -> BoxFuture<'_, Vec<FileToFetch>> {
         Box::pin(async { files })
     }
 
-    /// Streams `file` into the new or emptied file `target` with permission bits `mode`. On success the length and any MD5 have been
-    /// verified; after an error the content of `target` is undefined.
+    /// Streams `file` into the new or emptied file `target` with permission bits `mode`. On success
+    /// the length and any MD5 have been verified; after an error the content of `target` is
+    /// undefined.
     fn fetch<'a>(
         &'a self,
         file: &'a FileToFetch,
@@ -110,7 +114,8 @@ pub trait Source: Send + Sync {
         mode: u32,
     ) -> BoxFuture<'a, Result<u64, Error>>;
 
-    /// Lists one page of the blobs of a container whose names start with `prefix`, in the server's order.
+    /// Lists one page of the blobs of a container whose names start with `prefix`, in the server's
+    /// order.
     fn list<'a>(
         &'a self,
         container: &'a str,
@@ -124,8 +129,9 @@ pub trait Source: Send + Sync {
 
 /// A store to which files are uploaded.
 pub trait Sink: Send + Sync {
-    /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the number of bytes once the store confirms
-    /// that they are durable. The cluster's own storage accepts the upload only while `producer` is the task's latest attempt.
+    /// Uploads `file` as blob `name` of the container, replacing any existing blob. Returns the
+    /// number of bytes once the store confirms that they are durable. The cluster's own storage
+    /// accepts the upload only while `producer` is the task's latest attempt.
     fn upload<'a>(
         &'a self,
         container: &'a str,
@@ -142,8 +148,8 @@ pub struct Retries {
     pub count: u32,
     /// The delay before the first retry. It doubles each time, plus up to 50% jitter.
     pub first_delay: Duration,
-    /// The total time for which the cluster's own storage may be unavailable. A coordinator's restart, election or full disk is temporary
-    /// and should not fail a task.
+    /// The total time for which the cluster's own storage may be unavailable. A coordinator's
+    /// restart, election or full disk is temporary and should not fail a task.
     pub patience: Duration,
 }
 
@@ -152,7 +158,11 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 
 impl Default for Retries {
     fn default() -> Self {
-        Retries { count: 3, first_delay: Duration::from_millis(500), patience: Duration::from_secs(15 * 60) }
+        Retries {
+            count: 3,
+            first_delay: Duration::from_millis(500),
+            patience: Duration::from_secs(15 * 60),
+        }
     }
 }
 
@@ -235,7 +245,8 @@ mod tests {
             assert!(result.is_err());
             assert_eq!(count, tries, "{}", error());
         }
-        // The delays are 1, 2, 4 … ms plus jitter, until they total 100 ms; three ordinary retries follow.
+        // The delays are 1, 2, 4 … ms plus jitter, until they total 100 ms; three ordinary retries
+        // follow.
         let mut count = 0;
         let away = retrying::<(), _>(retries, || {
             count += 1;

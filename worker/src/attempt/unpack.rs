@@ -1,4 +1,5 @@
-//! Unpacks the archive of `--folder` into a task's working directory, before the directory is handed to the task's user. Blocking.
+//! Unpacks the archive of `--folder` into a task's working directory, before the directory is
+//! handed to the task's user. Blocking.
 
 use super::fetch::local_failure;
 use lote_shared::folders::archive;

@@ -1,5 +1,5 @@
-//! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names their blobs, sends them, and records the
-//! results in the task's upload logs.
+//! Uploading output files (`files-and-storage.md` §5, codes §12): finds the matching files, names
+//! their blobs, sends them, and records the results in the task's upload logs.
 
 use super::environment::expand;
 use super::pattern::{Match, Obstacle, Pattern, lies_in};
@@ -35,7 +35,8 @@ pub struct UploadContext {
     pub reader: Reader,
     /// The supplementary groups of the task's user.
     pub groups: Vec<u32>,
-    /// The folder in which the task ran, if that is not its working directory. Relative patterns begin there.
+    /// The folder in which the task ran, if that is not its working directory. Relative patterns
+    /// begin there.
     pub folder: Option<PathBuf>,
 }
 
@@ -46,12 +47,14 @@ pub enum Reader {
     Worker,
     /// The permissions of the task's user.
     Task(Credentials),
-    /// The worker's permissions. They exceed the container's, so reading is confined to directories that the task may write.
+    /// The worker's permissions. They exceed the container's, so reading is confined to directories
+    /// that the task may write.
     Container,
 }
 
 impl UploadContext {
-    /// Returns the task-writable directory that contains `path`, to which reading is confined; `None` if there is no such directory.
+    /// Returns the task-writable directory that contains `path`, to which reading is confined;
+    /// `None` if there is no such directory.
     fn of_container(&self, path: &Path) -> Option<PathBuf> {
         let own = [self.directories.directory.clone(), self.node_root.join("shared")];
         own.into_iter().find(|root| lies_in(path, root))
@@ -73,8 +76,9 @@ struct Item {
     blob: String,
 }
 
-/// Uploads everything these output files match; the first failure is returned, the others are still tried. If several files map to one
-/// blob, the last wins; a file that ends up in no blob is a failure.
+/// Uploads everything these output files match; the first failure is returned, the others are still
+/// tried. If several files map to one blob, the last wins; a file that ends up in no blob is a
+/// failure.
 pub async fn upload_all(
     sink: &dyn Sink,
     files: &[&OutputFile],
@@ -91,7 +95,9 @@ pub async fn upload_all(
         let container = &file.destination.url;
         let wanted = (*file).clone();
         let place_ = place.clone();
-        let found = tokio::task::spawn_blocking(move || place_.as_task(|| Ok(find(&wanted, &place_)))).await;
+        let found =
+            tokio::task::spawn_blocking(move || place_.as_task(|| Ok(find(&wanted, &place_))))
+                .await;
         let OutputMatches { items, obstacles } = match found.map_err(io::Error::other).flatten() {
             Ok(wanted) => wanted,
             Err(error) => {
@@ -104,9 +110,12 @@ pub async fn upload_all(
             logs.out(&format!("no file matches `{looked}`"));
         }
         for obstacle in obstacles {
-            let what = format!("`{}` was not uploaded: {}", shortened(&obstacle.path), obstacle.why);
+            let what =
+                format!("`{}` was not uploaded: {}", shortened(&obstacle.path), obstacle.why);
             logs.err(&what);
-            first.get_or_insert_with(|| missing(&obstacle.path, &what).with("FilePattern", looked.as_str()));
+            first.get_or_insert_with(|| {
+                missing(&obstacle.path, &what).with("FilePattern", looked.as_str())
+            });
         }
         let uploads = uploaded.last_of_each(items).into_iter().map(|item| async move {
             let result = match open(&item.file, place).await {
@@ -114,8 +123,10 @@ pub async fn upload_all(
                 Ok(opened) => {
                     let path = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
                     let headers = &file.destination.headers;
-                    retrying(retries, || sink.upload(container, &item.blob, &path, headers, place.producer))
-                        .await
+                    retrying(retries, || {
+                        sink.upload(container, &item.blob, &path, headers, place.producer)
+                    })
+                    .await
                 }
             };
             (item, result)
@@ -149,7 +160,8 @@ pub async fn upload_all(
 }
 
 fn missing(file: &Path, what: &str) -> FailureInfo {
-    let failure = FailureInfo::user("FileUploadMiscError", format!("an output file is missing: {what}"));
+    let failure =
+        FailureInfo::user("FileUploadMiscError", format!("an output file is missing: {what}"));
     failure.with("FilePath", shortened(file))
 }
 
@@ -166,11 +178,13 @@ async fn open(path: &Path, place: &UploadContext) -> io::Result<File> {
             Some(root) => open_below(&root, &path),
             None => Err(io::ErrorKind::PermissionDenied.into()),
         },
-        // Refuse the magic links in /proc, which would expose the worker's open files whatever the thread's user is.
+        // Refuse the magic links in /proc, which would expose the worker's open files whatever the
+        // thread's user is.
         Reader::Worker | Reader::Task(_) => {
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
             let file = place.as_task(|| Ok(File::from(open_without_magic(&path, flags)?)))?;
-            // Accept only a regular file: the task may have replaced it with a pipe, which would block the read.
+            // Accept only a regular file: the task may have replaced it with a pipe, which would
+            // block the read.
             if file.metadata()?.is_file() {
                 Ok(file)
             } else {
@@ -226,9 +240,11 @@ impl Uploaded {
 
 fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
     let text = expand(&file.pattern, |name| place.environment.get(name).map(String::as_str));
-    let pattern = Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
-    // Any file that the task could read may match, even through symlinks. A container sees a different file system from the worker's, so a
-    // container's matches are confined to the directories shared with the node. Files elsewhere are not even named in errors.
+    let pattern =
+        Pattern::parse(&text, &place.folder.clone().unwrap_or_else(|| place.directories.working()));
+    // Any file that the task could read may match, even through symlinks. A container sees a
+    // different file system from the worker's, so a container's matches are confined to the
+    // directories shared with the node. Files elsewhere are not even named in errors.
     let shared = match place.reader {
         Reader::Container => match place.of_container(&pattern.base) {
             Some(root) => Some(root.canonicalize().unwrap_or(root)),
@@ -236,32 +252,37 @@ fn find(file: &OutputFile, place: &UploadContext) -> OutputMatches {
         },
         Reader::Worker | Reader::Task(_) => None,
     };
-    let is_lost =
-        |path: &Path| shared.is_some() && std::fs::read_link(path).is_ok_and(|target| target.is_absolute());
+    let is_lost = |path: &Path| {
+        shared.is_some() && std::fs::read_link(path).is_ok_and(|target| target.is_absolute())
+    };
     let found = pattern.find(&is_lost);
     let mut wanted = OutputMatches::default();
     for found in found.matches {
-        let is_shared = |root: &PathBuf| found.path.canonicalize().is_ok_and(|real| real.starts_with(root));
+        let is_shared =
+            |root: &PathBuf| found.path.canonicalize().is_ok_and(|real| real.starts_with(root));
         if shared.as_ref().is_none_or(is_shared) {
             let blob = blob_name(&file.destination.path, pattern.has_wildcard(), &found);
             wanted.items.push(Item { file: found.path, blob });
         } else {
-            let why =
-                "it is a link that leads out of the directories that the container shares with its node"
-                    .to_owned();
+            let why = "it is a link that leads out of the directories that the container shares \
+                       with its node"
+                .to_owned();
             wanted.obstacles.push(Obstacle { path: found.path, why });
         }
     }
-    // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the task's output.
-    let own = |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
+    // Report unreadable paths only inside these folders. Elsewhere they are common, and are not the
+    // task's output.
+    let own =
+        |path: &Path| place.folder.iter().chain([&place.node_root]).any(|own| lies_in(path, own));
     let was_given_up = |obstacle: &Obstacle| obstacle.path == pattern.base;
-    wanted
-        .obstacles
-        .extend(found.obstacles.into_iter().filter(|found| own(&found.path) || was_given_up(found)));
+    wanted.obstacles.extend(
+        found.obstacles.into_iter().filter(|found| own(&found.path) || was_given_up(found)),
+    );
     wanted
 }
 
-/// Returns a matched file's blob name. `path` is a directory if it ends in a slash or the pattern has wildcards, else the name itself.
+/// Returns a matched file's blob name. `path` is a directory if it ends in a slash or the pattern
+/// has wildcards, else the name itself.
 fn blob_name(path: &str, wildcard: bool, found: &Match) -> String {
     let is_directory = wildcard || path.ends_with('/');
     let path = path.trim_matches('/');
@@ -288,7 +309,8 @@ fn failure(error: &Error, container: &str, file: &Path) -> FailureInfo {
     failure.with("FilePath", file.to_string_lossy()).with("Url", shown(container))
 }
 
-/// The task's upload logs, `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them does not fail the task.
+/// The task's upload logs, `fileuploadout.txt` and `fileuploaderr.txt`. A failure to write them
+/// does not fail the task.
 #[derive(Default)]
 struct Logs {
     out: Option<File>,
@@ -343,11 +365,18 @@ mod tests {
         );
         assert_eq!(lost(&[("http://h/c", &[("/a", "x"), ("/b", "x")])]), ["/a"]);
         let none: [&str; 0] = [];
-        assert_eq!(lost(&[("http://h/c", &[("/a", "x")]), ("http://h/other", &[("/b", "x")])]), none);
+        assert_eq!(
+            lost(&[("http://h/c", &[("/a", "x")]), ("http://h/other", &[("/b", "x")])]),
+            none
+        );
         assert_eq!(lost(&[("http://h/c", &[("/a", "x")]), ("http://h/c", &[("/a", "x")])]), none);
         let again: &[(&str, &str)] = &[("/a", "d/a"), ("/b", "d/b")];
         assert_eq!(
-            lost(&[("http://h/c", &[("/a", "x")]), ("http://h/c", &[("/b", "x")]), ("http://h/c", again)]),
+            lost(&[
+                ("http://h/c", &[("/a", "x")]),
+                ("http://h/c", &[("/b", "x")]),
+                ("http://h/c", again)
+            ]),
             none
         );
     }
@@ -366,7 +395,8 @@ mod tests {
         let place = UploadContext {
             node_root: root.path().to_owned(),
             directories: TaskLayout { directory: task.clone() },
-            environment: [("AZ_BATCH_TASK_DIR".to_owned(), task.to_string_lossy().into_owned())].into(),
+            environment: [("AZ_BATCH_TASK_DIR".to_owned(), task.to_string_lossy().into_owned())]
+                .into(),
             producer: None,
             reader: Reader::Worker,
             groups: Vec::new(),
@@ -403,7 +433,9 @@ mod tests {
         check("e*.txt", "", &["escape.txt"]);
         check("out.txt", "logs/", &["logs/out.txt"]);
         let of_container = UploadContext { reader: Reader::Container, ..place.clone() };
-        for (pattern, obstacles) in [("e*.txt", 1), ("d*/x", 1), ("/etc/pass*", 0), ("../../other/*", 0)] {
+        for (pattern, obstacles) in
+            [("e*.txt", 1), ("d*/x", 1), ("/etc/pass*", 0), ("../../other/*", 0)]
+        {
             let file = OutputFile {
                 pattern: pattern.into(),
                 destination: ContainerDestination {

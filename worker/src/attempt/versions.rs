@@ -9,8 +9,8 @@ use lote_shared::versions::process::to_shell_line;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The data that a restarted worker needs to adopt an attempt; the keeper stores it. It uses the format of the older
-/// releases, because the worker may be downgraded.
+/// The data that a restarted worker needs to adopt an attempt; the keeper stores it. It uses the
+/// format of the older releases, because the worker may be downgraded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SavedAttempt {
     Task { started_ms: u64, job: SharedJobData, launch: Box<TaskLaunch> },
@@ -30,7 +30,8 @@ impl SavedAttempt {
     }
 }
 
-/// The task as this keeper can start it: before release 7732dae, a shell line has to set the process up.
+/// The task as this keeper can start it: before release 7732dae, a shell line has to set the
+/// process up.
 pub fn task_for_keeper(task: &TaskSpec, keeper: KeeperFeatures) -> Cow<'_, TaskSpec> {
     if keeper.has_user_setup() {
         return Cow::Borrowed(task);

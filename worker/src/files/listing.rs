@@ -1,7 +1,7 @@
 //! Lists the files of a node page by page, in the order of their names.
 //!
-//! A page begins where the last one ended: names that were read but not yet returned are kept for a minute, so that a directory of many
-//! files is read once and not once for each page.
+//! A page begins where the last one ended: names that were read but not yet returned are kept for a
+//! minute, so that a directory of many files is read once and not once for each page.
 
 use super::{ENTRIES_MAX, NodeFiles, Root, TASK_DEPTH, or_packed, packs, refuse};
 use crate::keeper::sys::boottime_ms;
@@ -91,16 +91,18 @@ impl NodeFiles<'_> {
         listings: &Listings,
     ) -> Result<(Vec<Entry>, bool), Error> {
         let base = wanted.path.trim_end_matches('/').to_owned();
-        // Results are sorted by full path, where `a.txt` comes between `a` and `a/b`. A tree walk cannot give that order, so an ordered set
-        // holds the unvisited names.
+        // Results are sorted by full path, where `a.txt` comes between `a` and `a/b`. A tree walk
+        // cannot give that order, so an ordered set holds the unvisited names.
         let mut waiting = match listings.take(node, &wanted) {
             Some(waiting) => waiting,
             None => self.children(&base, "")?,
         };
         let mut entries: Vec<Entry> = Vec::new();
         while let Some((name, is_directory)) = waiting.pop_first() {
-            // A symlink shows its target's properties. Deleted files and symlinks out of the root are omitted.
-            let properties = wanted.takes(&name).then(|| self.properties(&join(&base, &name)).ok()).flatten();
+            // A symlink shows its target's properties. Deleted files and symlinks out of the root
+            // are omitted.
+            let properties =
+                wanted.takes(&name).then(|| self.properties(&join(&base, &name)).ok()).flatten();
             if let Some(properties) = properties {
                 if entries.len() >= max.min(ENTRIES_MAX) as usize {
                     waiting.insert(name, is_directory);
@@ -122,28 +124,40 @@ impl NodeFiles<'_> {
     fn children(&self, base: &str, below: &str) -> Result<Waiting, Error> {
         let path = join(base, below);
         let flags = if below.is_empty() { OFlags::empty() } else { OFlags::NOFOLLOW };
-        let named =
-            |(name, is_directory): (OsString, bool)| (names::as_text(&name).into_owned(), is_directory);
-        let found =
-            self.root.entries(&path, flags).and_then(|found| found.map(|entry| entry.map(named)).collect());
+        let named = |(name, is_directory): (OsString, bool)| {
+            (names::as_text(&name).into_owned(), is_directory)
+        };
+        let found = self
+            .root
+            .entries(&path, flags)
+            .and_then(|found| found.map(|entry| entry.map(named)).collect());
         let mut found: Vec<(String, bool)> = or_packed(found, || self.packs.children(&path))?;
-        let is_job = |path: &PathBuf| path.starts_with("workitems") && path.iter().count() == TASK_DEPTH - 1;
+        let is_job =
+            |path: &PathBuf| path.starts_with("workitems") && path.iter().count() == TASK_DEPTH - 1;
         if let Some(job) = inside(&path).filter(is_job) {
             found.extend(self.packs.tasks(&job)?.into_iter().map(|task| (task.into(), true)));
         }
         let shared = self.packs.shared_below(&path, usize::MAX)?;
-        found.extend(shared.iter().filter_map(|task| Some((task.split('/').next()?.to_owned(), true))));
+        found.extend(
+            shared.iter().filter_map(|task| Some((task.split('/').next()?.to_owned(), true))),
+        );
         found.retain(|(name, _)| name != packs::FOLDER || !packs::is_of_packs(&join(&path, name)));
-        Ok(found.into_iter().map(|(name, is_directory)| (join(below, &name), is_directory)).collect())
+        Ok(found
+            .into_iter()
+            .map(|(name, is_directory)| (join(below, &name), is_directory))
+            .collect())
     }
 
-    /// Returns the directories of the packed tasks in the job directories `jobs`, relative to the node's root.
+    /// Returns the directories of the packed tasks in the job directories `jobs`, relative to the
+    /// node's root.
     pub fn packed_tasks<'a>(&'a self, jobs: &'a [PathBuf]) -> impl Iterator<Item = PathBuf> + 'a {
         let of_job = |job: &'a PathBuf| {
             self.packs.tasks(job).into_iter().flatten().map(|task| job.join(task.as_str()))
         };
         let shared = self.packs.shared_below(packs::JOBS, usize::MAX).into_iter().flatten();
-        jobs.iter().flat_map(of_job).chain(shared.map(|task| Path::new(packs::JOBS).join(task.as_str())))
+        jobs.iter()
+            .flat_map(of_job)
+            .chain(shared.map(|task| Path::new(packs::JOBS).join(task.as_str())))
     }
 }
 
@@ -154,19 +168,23 @@ impl Root {
         path: &str,
         flags: OFlags,
     ) -> Result<impl Iterator<Item = Result<(OsString, bool), Error>>, Error> {
-        let mut directory =
-            Dir::new(self.open(path, flags | OFlags::RDONLY | OFlags::DIRECTORY)?).map_err(refuse)?;
+        let mut directory = Dir::new(self.open(path, flags | OFlags::RDONLY | OFlags::DIRECTORY)?)
+            .map_err(refuse)?;
         let entries = std::iter::from_fn(move || {
             let entry = directory.read()?.and_then(|entry| {
                 let kind = match entry.file_type() {
-                    // Fall back to `stat`: some file systems do not report the type in directory entries.
+                    // Fall back to `stat`: some file systems do not report the type in directory
+                    // entries.
                     FileType::Unknown => {
                         statat(directory.fd()?, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
                             .map_or(FileType::Unknown, |stat| FileType::from_raw_mode(stat.st_mode))
                     }
                     kind => kind,
                 };
-                Ok((OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(), kind == FileType::Directory))
+                Ok((
+                    OsStr::from_bytes(entry.file_name().to_bytes()).to_owned(),
+                    kind == FileType::Directory,
+                ))
             });
             Some(entry.map_err(refuse))
         });

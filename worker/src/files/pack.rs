@@ -1,9 +1,11 @@
-//! A pack: an archive file that holds the small directories of a few hundred tasks, in one slot per task.
+//! A pack: an archive file that holds the small directories of a few hundred tasks, in one slot per
+//! task.
 //!
 //! ```text
 //! slot   size u32 │ length of the task's id u8 │ id │ length of the body u32 │ check │ body │ zeros
 //! ```
-//! A slot is changed and erased in place, which works on a full disk as well. An erased one keeps only its size.
+//! A slot is changed and erased in place, which works on a full disk as well. An erased one keeps
+//! only its size.
 
 use lote_keeper::journal::check;
 use lote_shared::protocol::codec;
@@ -16,7 +18,8 @@ use std::os::unix::fs::FileExt;
 
 const VERSION: u8 = 1;
 const SIZE_BYTES: usize = 4;
-/// The maximum size of one task's entry (slot) in a pack; a larger entry is corrupt. Several times the size limit for packing.
+/// The maximum size of one task's entry (slot) in a pack; a larger entry is corrupt. Several times
+/// the size limit for packing.
 const SLOT_BYTES_MAX: u32 = 256 * 1024;
 
 /// A task's directory, or a file or directory in it.
@@ -52,7 +55,8 @@ fn split_id(slot: &[u8]) -> Option<(&str, &[u8])> {
 fn decode(rest: &[u8]) -> Option<Vec<Item>> {
     let (length, rest) = rest.split_first_chunk()?;
     let (expected, rest) = rest.split_first_chunk()?;
-    let body = rest.get(..u32::from_le_bytes(*length) as usize).filter(|body| check(body) == *expected)?;
+    let body =
+        rest.get(..u32::from_le_bytes(*length) as usize).filter(|body| check(body) == *expected)?;
     codec::decode(VERSION, body, u64::from(SLOT_BYTES_MAX)).ok()
 }
 
@@ -74,12 +78,16 @@ pub fn tasks(pack: &File) -> io::Result<Vec<(SmolStr, Slot)>> {
     let mut head = [0; SIZE_BYTES + 1 + u8::MAX as usize];
     loop {
         let read = pack.read_at(&mut head, u64::from(at))?;
-        let Some((size, rest)) = head[..read].split_first_chunk::<SIZE_BYTES>() else { return Ok(found) };
+        let Some((size, rest)) = head[..read].split_first_chunk::<SIZE_BYTES>() else {
+            return Ok(found);
+        };
         let slot = Slot { at: at + SIZE_BYTES as u32, size: u32::from_le_bytes(*size) };
         if !(1..=SLOT_BYTES_MAX.min(length.saturating_sub(slot.at))).contains(&slot.size) {
             return Ok(found);
         }
-        found.extend(split_id(rest).filter(|(id, _)| !id.is_empty()).map(|(id, _)| (id.into(), slot)));
+        found.extend(
+            split_id(rest).filter(|(id, _)| !id.is_empty()).map(|(id, _)| (id.into(), slot)),
+        );
         at = slot.at + slot.size;
     }
 }
@@ -88,8 +96,11 @@ impl Slot {
     pub fn read(self, pack: &File, task: &str) -> io::Result<Vec<Item>> {
         let mut bytes = vec![0; self.size as usize];
         pack.read_exact_at(&mut bytes, u64::from(self.at))?;
-        let items = split_id(&bytes).filter(|(id, _)| *id == task).and_then(|(_, rest)| decode(rest));
-        items.ok_or_else(|| io::Error::other(format!("the packed files of task `{task}` are damaged")))
+        let items =
+            split_id(&bytes).filter(|(id, _)| *id == task).and_then(|(_, rest)| decode(rest));
+        items.ok_or_else(|| {
+            io::Error::other(format!("the packed files of task `{task}` are damaged"))
+        })
     }
 
     /// Rewrites the slot with only these items. An empty list erases the task.

@@ -1,5 +1,6 @@
-//! Moves the small directories of a job that has ended into [packs](super::packs). A task that ran `true` leaves two directories
-//! and two files, 8 KiB on most disks; packed, it takes about a hundred bytes.
+//! Moves the small directories of a job that has ended into [packs](super::packs). A task that ran
+//! `true` leaves two directories and two files, 8 KiB on most disks; packed, it takes about a
+//! hundred bytes.
 
 use super::pack::{self, Item};
 use super::packs::{FOLDER, JOBS, Packs};
@@ -13,9 +14,11 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The minimum number of task directories that a job needs on the node to be packed. Jobs from Slurm's commands count together.
+/// The minimum number of task directories that a job needs on the node to be packed. Jobs from
+/// Slurm's commands count together.
 const TASKS_MIN: usize = 32;
-/// The maximum number of tasks per pack. Requests for the node's files wait while a pack is written.
+/// The maximum number of tasks per pack. Requests for the node's files wait while a pack is
+/// written.
 const PACK_TASKS: usize = 256;
 /// A directory is packed only if it has at most this many files and subdirectories.
 const ITEMS_MAX: usize = 16;
@@ -36,7 +39,8 @@ impl Packs {
         self.wanted.lock().extend(jobs.iter().cloned());
     }
 
-    /// Stops packing a job, because one of its tasks starts. Once this returns, none of its directories is moved.
+    /// Stops packing a job, because one of its tasks starts. Once this returns, none of its
+    /// directories is moved.
     pub fn stop(&self, job: &str) {
         self.wanted.lock().remove(job);
     }
@@ -45,26 +49,34 @@ impl Packs {
         self.wanted.lock().clear();
     }
 
-    /// Packs a job in which nothing runs. After an error, the rest of its directories stay as they are.
+    /// Packs a job in which nothing runs. After an error, the rest of its directories stay as they
+    /// are.
     ///
-    /// A small job from Slurm's commands waits for [`Packs::pack_small_jobs`]. Other small jobs stay, because programs written for Azure
-    /// may read the directory of an earlier job by its path.
+    /// A small job from Slurm's commands waits for [`Packs::pack_small_jobs`]. Other small jobs
+    /// stay, because programs written for Azure may read the directory of an earlier job by its
+    /// path.
     pub fn pack(&self, job: &str, is_of_slurm: bool) -> io::Result<()> {
         let directory = job_path(job).unwrap_or_default();
-        let entries =
-            fs::read_dir(self.root.join(&directory)).into_iter().flatten().filter(|_| !directory.is_empty());
+        let entries = fs::read_dir(self.root.join(&directory))
+            .into_iter()
+            .flatten()
+            .filter(|_| !directory.is_empty());
         let names = entries
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .filter(|name| name != FOLDER);
-        let tasks: Vec<Loose> = names.map(|name| Loose { job: job.into(), name: name.into() }).collect();
+        let tasks: Vec<Loose> =
+            names.map(|name| Loose { job: job.into(), name: name.into() }).collect();
         if is_of_slurm && (1..TASKS_MIN).contains(&tasks.len()) {
             let below = &directory[JOBS.len() + 1..];
             self.of_small_jobs.lock().extend(
-                tasks.into_iter().map(|task| Loose { name: format!("{below}/{}", task.name).into(), ..task }),
+                tasks
+                    .into_iter()
+                    .map(|task| Loose { name: format!("{below}/{}", task.name).into(), ..task }),
             );
             return Ok(());
         }
-        let packed = if tasks.len() < TASKS_MIN { Ok(()) } else { self.pack_all(&directory, &tasks) };
+        let packed =
+            if tasks.len() < TASKS_MIN { Ok(()) } else { self.pack_all(&directory, &tasks) };
         self.stop(job);
         packed
     }
@@ -89,7 +101,8 @@ impl Packs {
 
     /// Writes one pack. Returns the packed directories, which have been moved aside for deletion.
     fn pack_some(&self, directory: &str, tasks: &[Loose]) -> io::Result<Vec<PathBuf>> {
-        let tasks: Vec<&Loose> = tasks.iter().filter(|task| self.wanted.lock().contains(&task.job)).collect();
+        let tasks: Vec<&Loose> =
+            tasks.iter().filter(|task| self.wanted.lock().contains(&task.job)).collect();
         if tasks.is_empty() {
             return Ok(Vec::new());
         }
@@ -106,14 +119,18 @@ impl Packs {
             return Ok(Vec::new());
         }
         self.with_index(Path::new(directory), |index| {
-            index.add(&bytes, slots.iter().map(|(task, slot)| (task.name.clone(), *slot)).collect())?;
+            index.add(
+                &bytes,
+                slots.iter().map(|(task, slot)| (task.name.clone(), *slot)).collect(),
+            )?;
             let mut replaced = Vec::new();
             for (Loose { job, name }, _) in slots {
                 let real = self.root.join(directory).join(name.as_str());
                 let wanted = self.wanted.lock();
-                // Move the directory only if its job is still to be packed: the directory may have been reused or removed since it was
-                // read.
-                let aside = wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
+                // Move the directory only if its job is still to be packed: the directory may have
+                // been reused or removed since it was read.
+                let aside =
+                    wanted.contains(job).then(|| set_aside(&real, &removed(&self.root))).flatten();
                 drop(wanted);
                 match aside.filter(|aside| *aside != real) {
                     Some(aside) => replaced.push(aside),
@@ -126,7 +143,8 @@ impl Packs {
 }
 
 impl Root {
-    /// Reads a whole task's directory, if it is small and has nothing but directories and files that its task could read.
+    /// Reads a whole task's directory, if it is small and has nothing but directories and files
+    /// that its task could read.
     fn read_small(&self, task: &str) -> Option<Vec<Item>> {
         let mut items = Vec::new();
         let mut waiting = vec![String::new()];
@@ -141,7 +159,8 @@ impl Root {
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {
                     for entry in self.entries(path, OFlags::NOFOLLOW).ok()?.take(ITEMS_MAX) {
-                        // A name that is not UTF-8 can be requested in several spellings, so its directory is not packed.
+                        // A name that is not UTF-8 can be requested in several spellings, so its
+                        // directory is not packed.
                         let child = entry.ok()?.0.into_string().ok()?;
                         waiting.push(super::listing::join(&name, &child));
                     }
@@ -156,7 +175,8 @@ impl Root {
                 }
                 _ => return None,
             }
-            if content.len() as u64 != properties.length || items.len() + waiting.len() >= ITEMS_MAX {
+            if content.len() as u64 != properties.length || items.len() + waiting.len() >= ITEMS_MAX
+            {
                 return None;
             }
             items.push(Item { name, properties, content });

@@ -1,10 +1,11 @@
 //! The packed tasks of a node: finds, reads and deletes their files (`files-and-storage.md` §6).
 //!
-//! A job's [packs](super::pack) lie beside its task directories in `.packs`, a name that no task can have. The packs are the only record of
-//! which tasks are packed; the indexes of a few jobs are cached. A real directory hides a packed directory of the same name.
+//! A job's [packs](super::pack) lie beside its task directories in `.packs`, a name that no task
+//! can have. The packs are the only record of which tasks are packed; the indexes of a few jobs are
+//! cached. A real directory hides a packed directory of the same name.
 //!
-//! Small jobs share the packs in `workitems/.packs`, which name each task by its path from `workitems`. The directories of these jobs
-//! exist only as parts of those names.
+//! Small jobs share the packs in `workitems/.packs`, which name each task by its path from
+//! `workitems`. The directories of these jobs exist only as parts of those names.
 
 use super::TASK_DEPTH;
 use super::pack::{self, Item, Slot};
@@ -44,7 +45,8 @@ impl TaskPath {
         Some(TaskPath { job, task, below: names.as_path().to_str()?.to_owned() })
     }
 
-    /// The places where the task may be packed, each as the directory of the packs and the task's name there.
+    /// The places where the task may be packed, each as the directory of the packs and the task's
+    /// name there.
     fn places(&self) -> [(&Path, String); 2] {
         let shared = self.job.strip_prefix(JOBS).unwrap_or(&self.job).join(&self.task);
         [(&self.job, self.task.clone()), (Path::new(JOBS), shared.to_string_lossy().into_owned())]
@@ -79,12 +81,15 @@ impl Index {
             Ok(entries) => {
                 entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
             }
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 BTreeSet::new()
             }
             Err(error) => return Err(error),
         };
-        let mut index = Index { folder, own_directories, tasks: BTreeMap::new(), counts: BTreeMap::new() };
+        let mut index =
+            Index { folder, own_directories, tasks: BTreeMap::new(), counts: BTreeMap::new() };
         for number in numbers {
             index.enter(number, pack::tasks(&index.open(number, false)?)?)?;
         }
@@ -95,7 +100,8 @@ impl Index {
         self.folder.join(number.to_string())
     }
 
-    /// Opens a pack without following symlinks or blocking: a task that runs as the worker could put a symlink or pipe at its path.
+    /// Opens a pack without following symlinks or blocking: a task that runs as the worker could
+    /// put a symlink or pipe at its path.
     fn open(&self, number: u32, is_new: bool) -> io::Result<File> {
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         OpenOptions::new()
@@ -120,7 +126,8 @@ impl Index {
         Ok(())
     }
 
-    /// Writes a new pack. It is on the disk when this returns, since the directories of its tasks are removed next.
+    /// Writes a new pack. It is on the disk when this returns, since the directories of its tasks
+    /// are removed next.
     pub fn add(&mut self, bytes: &[u8], tasks: Vec<(SmolStr, Slot)>) -> io::Result<()> {
         match DirBuilder::new().mode(0o700).create(&self.folder) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
@@ -156,10 +163,15 @@ impl Index {
         let Some((number, slot)) = self.tasks.remove(task) else { return Ok(()) };
         let left = self.counts.entry(number).or_insert(1);
         *left -= 1;
-        if *left > 0 { slot.keep(&self.open(number, false)?, task, &[]) } else { self.remove_pack(number) }
+        if *left > 0 {
+            slot.keep(&self.open(number, false)?, task, &[])
+        } else {
+            self.remove_pack(number)
+        }
     }
 
-    /// Deletes a pack. Deleting a job's last pack also deletes the job's empty directories, as deleting its last task does.
+    /// Deletes a pack. Deleting a job's last pack also deletes the job's empty directories, as
+    /// deleting its last task does.
     fn remove_pack(&mut self, number: u32) -> io::Result<()> {
         self.counts.remove(&number);
         fs::remove_file(self.path(number))?;
@@ -172,7 +184,8 @@ impl Index {
 #[derive(Debug)]
 pub struct Packs {
     pub(super) root: PathBuf,
-    /// Write-locked while directories move into a pack, and read-locked otherwise, so that no reader sees a half-moved task.
+    /// Write-locked while directories move into a pack, and read-locked otherwise, so that no
+    /// reader sees a half-moved task.
     pub(super) moving: RwLock<()>,
     /// The ids of the jobs that are to be packed.
     pub(super) wanted: Mutex<BTreeSet<SmolStr>>,
@@ -182,7 +195,8 @@ pub struct Packs {
     indexes: Mutex<VecDeque<Index>>,
 }
 
-/// For a path above the task directories, returns the prefix of its tasks' names in the shared packs.
+/// For a path above the task directories, returns the prefix of its tasks' names in the shared
+/// packs.
 fn shared_prefix(path: &str) -> Option<String> {
     let path = inside(path).filter(|path| path.iter().count() < TASK_DEPTH)?;
     path.strip_prefix(JOBS).ok()?.iter().map(|name| Some(format!("{}/", name.to_str()?))).collect()
@@ -203,7 +217,8 @@ impl Packs {
         }
     }
 
-    /// Calls `work` with the index of the job directory `job` (relative to the node's root). An error drops the cached index.
+    /// Calls `work` with the index of the job directory `job` (relative to the node's root). An
+    /// error drops the cached index.
     pub(super) fn with_index<T>(
         &self,
         job: &Path,
@@ -211,10 +226,15 @@ impl Packs {
     ) -> io::Result<T> {
         let folder = self.root.join(job).join(FOLDER);
         let mut indexes = self.indexes.lock();
-        let known = indexes.iter().position(|index| index.folder == folder).and_then(|at| indexes.remove(at));
-        // Discard the cached index if its folder is gone: an operator or a file request may have removed the job's directory.
-        let mut index =
-            known.filter(|_| folder.exists()).map_or_else(|| Index::load(folder, job.iter().count()), Ok)?;
+        let known = indexes
+            .iter()
+            .position(|index| index.folder == folder)
+            .and_then(|at| indexes.remove(at));
+        // Discard the cached index if its folder is gone: an operator or a file request may have
+        // removed the job's directory.
+        let mut index = known
+            .filter(|_| folder.exists())
+            .map_or_else(|| Index::load(folder, job.iter().count()), Ok)?;
         let result = work(&mut index)?;
         if !index.tasks.is_empty() {
             indexes.push_front(index);
@@ -240,7 +260,8 @@ impl Packs {
         Err(Error::NotFound)
     }
 
-    /// Returns the names of at most `most` tasks below `path` in the shared packs, relative to `path`.
+    /// Returns the names of at most `most` tasks below `path` in the shared packs, relative to
+    /// `path`.
     pub(super) fn shared_below(&self, path: &str, most: usize) -> Result<Vec<SmolStr>, Error> {
         let Some(prefix) = shared_prefix(path) else { return Ok(Vec::new()) };
         let names = |index: &mut Index| {
@@ -260,7 +281,8 @@ impl Packs {
     }
 
     pub(super) fn item(&self, path: &str) -> Result<Item, Error> {
-        // A packed small job has no directory of its own, so report the properties of its first task's directory.
+        // A packed small job has no directory of its own, so report the properties of its first
+        // task's directory.
         let of_first = self.shared_below(path, 1)?.pop().map(|task| format!("{path}/{task}"));
         let (mut items, at) =
             self.find(&TaskPath::of(of_first.as_deref().unwrap_or(path)).ok_or(Error::NotFound)?)?;
@@ -270,7 +292,8 @@ impl Packs {
     /// Lists a packed directory's entries as pairs of name and is-directory flag.
     pub(super) fn children(&self, path: &str) -> Result<Vec<(String, bool)>, Error> {
         if !self.shared_below(path, 1)?.is_empty() {
-            // Return nothing: the caller adds the entries from the shared packs, as it does for a real directory.
+            // Return nothing: the caller adds the entries from the shared packs, as it does for a
+            // real directory.
             return Ok(Vec::new());
         }
         let path = TaskPath::of(path).ok_or(Error::NotFound)?;
@@ -312,7 +335,8 @@ impl Packs {
         })
     }
 
-    /// Erases the task with this directory if it is packed, or the tasks of small jobs below this directory.
+    /// Erases the task with this directory if it is packed, or the tasks of small jobs below this
+    /// directory.
     pub fn erase(&self, directory: &str) -> io::Result<()> {
         // Lock recursively, because a request that deletes the directory already holds this lock.
         let _nothing_moves = self.moving.read_recursive();
@@ -322,7 +346,9 @@ impl Packs {
                 names.iter().try_for_each(|name| index.erase(name))
             });
         }
-        let Some(path) = TaskPath::of(directory).filter(|path| path.below.is_empty()) else { return Ok(()) };
+        let Some(path) = TaskPath::of(directory).filter(|path| path.below.is_empty()) else {
+            return Ok(());
+        };
         path.places()
             .iter()
             .try_for_each(|(directory, name)| self.with_index(directory, |index| index.erase(name)))
@@ -333,7 +359,9 @@ impl Packs {
 pub fn is_of_packs(path: &str) -> bool {
     let is_folder = |path: PathBuf| {
         path.starts_with(JOBS)
-            && [1, TASK_DEPTH - 1].iter().any(|at| path.iter().nth(*at).is_some_and(|name| name == FOLDER))
+            && [1, TASK_DEPTH - 1]
+                .iter()
+                .any(|at| path.iter().nth(*at).is_some_and(|name| name == FOLDER))
     };
     path.contains(FOLDER) && inside(path).is_some_and(is_folder)
 }

@@ -1,4 +1,5 @@
-//! Sends a user's signal to a task through the keeper, or to the task's Slurm steps through their pipes.
+//! Sends a user's signal to a task through the keeper, or to the task's Slurm steps through their
+//! pipes.
 
 use super::{Root, Served};
 use crate::keeper::wire::Request;
@@ -10,7 +11,8 @@ use rustix::fs::{Dir, FileType, OFlags, fstat};
 /// The maximum number of entries to read from the steps' folder, which the task could fill.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Sends a user's signal to a task or its Slurm steps. Returns whether the signal was sent. Blocking.
+/// Sends a user's signal to a task or its Slurm steps. Returns whether the signal was sent.
+/// Blocking.
 pub fn send(
     node: &Served,
     (key, directory): (String, &str),
@@ -19,8 +21,9 @@ pub fn send(
 ) -> Result<bool, Error> {
     let by_keeper = |signal| node.keeper.send(Request::Signal { key, signal }).map(|()| true);
     let root = Root::at(&node.root).map_err(|_| Error::NodeUnavailable)?;
-    let to_step =
-        |step: u64| write(&root, &format!("{directory}/{}", steps::signal_pipe(step)), signal).is_some();
+    let to_step = |step: u64| {
+        write(&root, &format!("{directory}/{}", steps::signal_pipe(step)), signal).is_some()
+    };
     let sent = match to {
         SignalTarget::All => by_keeper(signal.into()),
         SignalTarget::Main => by_keeper(-i32::from(signal)),
@@ -33,9 +36,14 @@ pub fn send(
 }
 
 fn running(root: &Root, directory: &str) -> Vec<u64> {
-    let folder = root.open(&format!("{directory}/{}", steps::FOLDER), OFlags::RDONLY | OFlags::DIRECTORY);
-    let entries =
-        folder.ok().and_then(|folder| Dir::new(folder).ok()).into_iter().flatten().take(ENTRIES_MAX);
+    let folder =
+        root.open(&format!("{directory}/{}", steps::FOLDER), OFlags::RDONLY | OFlags::DIRECTORY);
+    let entries = folder
+        .ok()
+        .and_then(|folder| Dir::new(folder).ok())
+        .into_iter()
+        .flatten()
+        .take(ENTRIES_MAX);
     entries
         .filter_map(|entry| {
             entry.ok()?.file_name().to_str().ok()?.strip_suffix(steps::PIPE_END)?.parse().ok()
@@ -43,11 +51,14 @@ fn running(root: &Root, directory: &str) -> Vec<u64> {
         .collect()
 }
 
-/// The task may have put anything at this path, so write only to a pipe that has no other hard link.
+/// The task may have put anything at this path, so write only to a pipe that has no other hard
+/// link.
 fn write(root: &Root, path: &str, signal: u8) -> Option<usize> {
-    let pipe = root.open(path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::NOFOLLOW).ok()?;
-    fstat(&pipe)
-        .ok()
-        .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && stat.st_nlink == 1)?;
+    let pipe = root
+        .open(path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::NOFOLLOW)
+        .ok()?;
+    fstat(&pipe).ok().filter(|stat| {
+        FileType::from_raw_mode(stat.st_mode) == FileType::Fifo && stat.st_nlink == 1
+    })?;
     rustix::io::write(pipe, &[signal]).ok()
 }

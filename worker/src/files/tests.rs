@@ -1,4 +1,5 @@
-//! Tests file operations on a tree with escaping symlinks: nothing outside the root may be listed, read or deleted.
+//! Tests file operations on a tree with escaping symlinks: nothing outside the root may be listed,
+//! read or deleted.
 
 mod packed;
 
@@ -79,7 +80,8 @@ impl Tree {
         };
         match self.run(operation) {
             Ok(Response::Entries { entries, more }) => {
-                let mark = |e: Entry| if e.properties.directory { format!("{}/", e.name) } else { e.name };
+                let mark =
+                    |e: Entry| if e.properties.directory { format!("{}/", e.name) } else { e.name };
                 (entries.into_iter().map(mark).collect(), more)
             }
             other => panic!("{other:?}"),
@@ -104,7 +106,11 @@ fn ranges_are_clamped_and_checked() {
         (5, Some(4), Err(Error::InvalidRange { length: 10 })),
         (u64::MAX, None, Err(Error::InvalidRange { length: 10 })),
     ] {
-        assert_eq!(tree.read("a/b/c.txt", start, end), expected.map(str::to_owned), "{start}-{end:?}");
+        assert_eq!(
+            tree.read("a/b/c.txt", start, end),
+            expected.map(str::to_owned),
+            "{start}-{end:?}"
+        );
     }
     assert_eq!(tree.read("z/empty", 0, None), Ok(String::new()));
     assert_eq!(tree.read("z/empty", 1, None), Err(Error::InvalidRange { length: 0 }));
@@ -124,7 +130,8 @@ fn nothing_outside_is_reached() {
         "z/absolute/file",
         "z/loop",
     ] {
-        // `z/out` points to `root/secret/file`, which is inside the root but does not exist. `z/outdir` points outside the root.
+        // `z/out` points to `root/secret/file`, which is inside the root but does not exist.
+        // `z/outdir` points outside the root.
         let expected = if path == "z/out" { Error::NotFound } else { Error::OutsideRoot };
         assert_eq!(tree.read(path, 0, None), Err(expected.clone()), "{path}");
         assert_eq!(tree.run(Operation::Stat { path: path.into() }), Err(expected), "{path}");
@@ -156,7 +163,10 @@ fn lists_are_sorted_paged_and_bounded() {
     let tree = Tree::new();
     let all = ["a/", "a.txt", "a/b/", "a/b.txt", "a/b/c.txt", "a/b/up/", "z/", "z/empty", "z/in"];
     assert_eq!(tree.list("", "", true, None, 1000), (all.map(str::to_owned).to_vec(), false));
-    assert_eq!(tree.list("", "", false, None, 1000), (vec!["a/".into(), "a.txt".into(), "z/".into()], false));
+    assert_eq!(
+        tree.list("", "", false, None, 1000),
+        (vec!["a/".into(), "a.txt".into(), "z/".into()], false)
+    );
     // Paging gives the same result for every page size.
     for page in 1..=all.len() as u32 {
         let mut found = Vec::new();
@@ -191,7 +201,11 @@ fn directories_are_deleted_as_asked() {
     symlink(tree.secret(), shared.join("link")).unwrap();
     assert_eq!(tree.delete("shared", false), Err(Error::NotEmpty));
     assert_eq!(tree.delete("shared", true), Ok(Response::Deleted));
-    assert_eq!(std::fs::read_dir(&shared).unwrap().count(), 0, "the node needs the directory itself");
+    assert_eq!(
+        std::fs::read_dir(&shared).unwrap().count(),
+        0,
+        "the node needs the directory itself"
+    );
     assert!(tree.secret().exists());
 }
 
@@ -214,7 +228,8 @@ fn links_of_a_task_lead_to_no_other_task() {
 #[test]
 fn a_pipe_blocks_nobody() {
     let tree = Tree::new();
-    rustix::fs::mknodat(rustix::fs::CWD, tree.root().join("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    rustix::fs::mknodat(rustix::fs::CWD, tree.root().join("pipe"), FileType::Fifo, Mode::RWXU, 0)
+        .unwrap();
     assert_eq!(tree.read("pipe", 0, None), Err(Error::NotFound));
 }
 
@@ -242,12 +257,17 @@ fn a_large_directory_is_read_once() {
     }
     let (first, more) = tree.list("many", "", false, None, 1_000);
     assert!(more && first.len() == 1_000);
-    // A file created between two pages is not listed, because the second page uses the cached names.
+    // A file created between two pages is not listed, because the second page uses the cached
+    // names.
     std::fs::write(directory.join("2499a"), "").unwrap();
     std::fs::remove_file(directory.join("1500")).unwrap();
     let (second, more) = tree.list("many", "", false, first.last().map(String::as_str), 1_000);
     assert!(more && second.len() == 1_000 && !second.contains(&"1500".to_owned()));
     let (third, more) = tree.list("many", "", false, second.last().map(String::as_str), 1_000);
     assert_eq!((third.len(), more, third.last().unwrap().as_str()), (499, false, "2499"));
-    assert_eq!(tree.list("many", "24", false, Some("2499"), 9).0, ["2499a"], "who begins anew sees all");
+    assert_eq!(
+        tree.list("many", "24", false, Some("2499"), 9).0,
+        ["2499a"],
+        "who begins anew sees all"
+    );
 }

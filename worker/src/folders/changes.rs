@@ -76,7 +76,8 @@ impl Change {
         remarks: &mut Remarks,
     ) -> io::Result<Change> {
         if found.is_symlink() {
-            let target = rustix::fs::readlinkat(layer.open(path, OFlags::PATH)?, c"", [])?.into_bytes();
+            let target =
+                rustix::fs::readlinkat(layer.open(path, OFlags::PATH)?, c"", [])?.into_bytes();
             return Ok(Change {
                 entry: Entry::new(path.to_vec(), Content::Link { target }, &found),
                 source: None,
@@ -132,7 +133,8 @@ impl Change {
         if let Some(ContentSource::Layer { found, .. }) = &self.source { Some(found) } else { None }
     }
 
-    /// The overlay copies a file up as soon as the file is opened for writing, so a file of the layer may be unchanged.
+    /// The overlay copies a file up as soon as the file is opened for writing, so a file of the
+    /// layer may be unchanged.
     fn equals(&self, old: &Entry) -> io::Result<bool> {
         let facts = |entry: &Entry| (entry.length(), entry.mode, entry.modified_ns);
         Ok(!old.is_folder()
@@ -145,7 +147,8 @@ impl Changes {
     /// Lists all changes of an attempt that has ended.
     pub fn of_ended(stage: &Stage, record: &StageRecord, base: &Base) -> io::Result<Changes> {
         let upper = Arc::new(Layer::at(&stage.upper(0))?);
-        let mut changes = Changes::of_listing(&upper, upper.list(&base.index, is_bytecode_folder)?, base)?;
+        let mut changes =
+            Changes::of_listing(&upper, upper.list(&base.index, is_bytecode_folder)?, base)?;
 
         // A round may have delivered another version of a file that is now as it was.
         let synced = SyncPatterns::new(&record.snapshot.sync).map_err(io::Error::other)?;
@@ -153,7 +156,9 @@ impl Changes {
             let old = base.index.get(&path);
             if record.logs.contains(&path) && change.metadata().is_some() {
                 change.entry.log_from = Some(0);
-            } else if !synced.matches(&path, false) && old.map_or(Ok(false), |old| change.equals(old))? {
+            } else if !synced.matches(&path, false)
+                && old.map_or(Ok(false), |old| change.equals(old))?
+            {
                 continue;
             }
             changes.inside.insert(path, change);
@@ -185,25 +190,36 @@ impl Changes {
             };
 
             if let Some(Change { entry, source }) = change {
-                changes
-                    .inside
-                    .insert(path.clone(), Change { entry: Entry { path, base: old, ..entry }, source });
+                changes.inside.insert(
+                    path.clone(),
+                    Change { entry: Entry { path, base: old, ..entry }, source },
+                );
             }
         }
         Ok(changes)
     }
 
     /// Describes an entry that the layer itself has, or notes why the entry cannot come back.
-    fn describe(&mut self, layer: &Arc<Layer>, path: &[u8], seen: LayerEntry) -> io::Result<Option<Change>> {
+    fn describe(
+        &mut self,
+        layer: &Arc<Layer>,
+        path: &[u8],
+        seen: LayerEntry,
+    ) -> io::Result<Option<Change>> {
         let remark = match seen {
-            LayerEntry::Upper(found) => match Change::of_upper(layer, path, found, &mut self.remarks) {
-                Err(error) if is_unreadable(&error) => Remark::Unreadable,
-                change => return change.map(Some),
-            },
+            LayerEntry::Upper(found) => {
+                match Change::of_upper(layer, path, found, &mut self.remarks) {
+                    Err(error) if is_unreadable(&error) => Remark::Unreadable,
+                    change => return change.map(Some),
+                }
+            }
             LayerEntry::Unreadable => Remark::Unreadable,
             LayerEntry::Special => Remark::Special,
             LayerEntry::Vanished => {
-                return Err(io::Error::new(io::ErrorKind::NotFound, "a process still changes the files"));
+                return Err(io::Error::new(
+                    io::ErrorKind::NotFound,
+                    "a process still changes the files",
+                ));
             }
             LayerEntry::Deleted | LayerEntry::Moved(_) => return Ok(None),
         };
@@ -249,14 +265,16 @@ impl Changes {
             }
             let layer = Arc::new(Layer::at(&stage.upper(number))?);
             let names = tree.path.split('/').filter(|name| !matches!(*name, "" | "."));
-            let prefix = names.fold(WITH_FOLDERS.to_vec(), |prefix, name| join(&prefix, name.as_bytes()));
+            let prefix =
+                names.fold(WITH_FOLDERS.to_vec(), |prefix, name| join(&prefix, name.as_bytes()));
             let is_environment = record.environments.contains(&number);
 
             let mut has_dropped = false;
             for (path, seen) in layer.list(&Index::default(), is_bytecode_folder)? {
                 match seen {
                     // Tools leave empty lock files in environments.
-                    LayerEntry::Upper(found) if found.is_dir() || (is_environment && found.len() == 0) => {}
+                    LayerEntry::Upper(found)
+                        if found.is_dir() || (is_environment && found.len() == 0) => {}
                     LayerEntry::Deleted => has_dropped = true,
                     _ if is_environment => has_dropped = true,
                     seen => self.add_outside(&layer, (&prefix, &path), seen)?,
@@ -308,10 +326,13 @@ impl Changes {
     }
 
     pub fn write(&self, tree: &mut dyn Write) -> io::Result<Index> {
-        let entries = self.inside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
-        let home = self.outside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
+        let entries =
+            self.inside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
+        let home =
+            self.outside.values().map(|change| change.write(tree)).collect::<io::Result<_>>()?;
 
-        let index = Index { entries, home, dropped: self.dropped.clone(), is_interim: self.is_interim };
+        let index =
+            Index { entries, home, dropped: self.dropped.clone(), is_interim: self.is_interim };
         tree.write_all(&archive::ending(&index)?.0)?;
         Ok(index)
     }

@@ -1,4 +1,5 @@
-//! Sends the new lines of a running attempt's output files to the submitter's folder, so that `tail -f` works there.
+//! Sends the new lines of a running attempt's output files to the submitter's folder, so that
+//! `tail -f` works there.
 
 use super::changes::{Base, Change, Changes};
 use super::layer::Layer;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const OUTPUT_EVERY: Duration = Duration::from_secs(2);
-/// Each piece of a log repeats this many earlier bytes, so that the receiver can check that it appends to the right file.
+/// Each piece of a log repeats this many earlier bytes, so that the receiver can check that it
+/// appends to the right file.
 const OVERLAP: u64 = 256;
 const PIECE_MAX: u64 = 8 << 20;
 
@@ -32,8 +34,9 @@ impl Folders {
             let this = Arc::clone(&self);
             let stage = stage.clone();
             let mut next = sent.clone();
-            let pieces =
-                blocking(move || Ok((new_output(&stage, &mut next, || this.base_of(&stage))?, next)));
+            let pieces = blocking(move || {
+                Ok((new_output(&stage, &mut next, || this.base_of(&stage))?, next))
+            });
             // After a failure the next piece has these lines again.
             if let Ok((changes, next)) = pieces.await
                 && !changes.is_empty()

@@ -1,10 +1,13 @@
 //! Reads the upper layer of an overlay: the folder that holds a task's writes. Blocking.
 //!
-//! The task's user can change the layer at any moment. So no path leaves the layer, and only that user's files are read.
+//! The task's user can change the layer at any moment. So no path leaves the layer, and only that
+//! user's files are read.
 
 use crate::beneath::open_beneath;
 use crate::users::namespace::is_real_root;
-use lote_shared::folders::index::{ENTRIES_MAX, Entry, Index, PATH_MAX, as_path, invalid, join, split};
+use lote_shared::folders::index::{
+    ENTRIES_MAX, Entry, Index, PATH_MAX, as_path, invalid, join, split,
+};
 use rustix::fs::{Dir, OFlags};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +57,8 @@ impl Layer {
             return Err(Errno::NAMETOOLONG.into());
         }
         let path = as_path(if path.is_empty() { b"." } else { path });
-        let opened = open_beneath(self.root.as_fd(), path, flags | OFlags::NOFOLLOW).map_err(io::Error::from);
+        let opened = open_beneath(self.root.as_fd(), path, flags | OFlags::NOFOLLOW)
+            .map_err(io::Error::from);
         opened
             .map(File::from)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
@@ -74,10 +78,15 @@ impl Layer {
     }
 
     /// Lists all paths at which the task's view differs from `base`, and their parent folders.
-    pub fn list<'a>(&self, base: &'a Index, is_skipped: fn(&[u8]) -> bool) -> io::Result<Listing<'a>> {
+    pub fn list<'a>(
+        &self,
+        base: &'a Index,
+        is_skipped: fn(&[u8]) -> bool,
+    ) -> io::Result<Listing<'a>> {
         let mut all = Listing::new();
         let mut moved = BTreeSet::<Vec<u8>>::new();
-        // The folders to visit, each paired with the snapshot folder that underlies its parent in the overlay.
+        // The folders to visit, each paired with the snapshot folder that underlies its parent in
+        // the overlay.
         let mut next = vec![(Vec::new(), Some(Vec::new()))];
 
         while let Some((path, above)) = next.pop() {
@@ -94,7 +103,9 @@ impl Layer {
             if moved.contains(split(&path).0) || origin.as_ref() != Some(&path) {
                 moved.insert(path.clone());
                 hide_below(&mut all, base, &path);
-                origin.iter().for_each(|origin| show_moved(&mut all, base, (origin, &path), &names));
+                origin
+                    .iter()
+                    .for_each(|origin| show_moved(&mut all, base, (origin, &path), &names));
             }
 
             for name in &names {
@@ -102,7 +113,9 @@ impl Layer {
                 let entry = self.entry(&path).or_else(failed_entry)?;
                 match &entry {
                     LayerEntry::Upper(found) if found.is_dir() && is_skipped(name) => continue,
-                    LayerEntry::Upper(found) if found.is_dir() => next.push((path.clone(), origin.clone())),
+                    LayerEntry::Upper(found) if found.is_dir() => {
+                        next.push((path.clone(), origin.clone()))
+                    }
                     LayerEntry::Unreadable | LayerEntry::Vanished => {}
                     _ => hide_below(&mut all, base, &path),
                 }
@@ -144,7 +157,8 @@ fn names_in(folder: &File) -> io::Result<BTreeSet<Vec<u8>>> {
     Ok(names)
 }
 
-/// The snapshot's folder that shows through a folder of the layer. `above` shows through its parent.
+/// The snapshot's folder that shows through a folder of the layer. `above` shows through its
+/// parent.
 fn origin_of(folder: &File, name: &[u8], above: Option<Vec<u8>>) -> io::Result<Option<Vec<u8>>> {
     if attribute(folder, "opaque")?.is_some_and(|value| value == b"y") {
         return Ok(None);
@@ -163,9 +177,9 @@ fn attribute(folder: &File, name: &str) -> io::Result<Option<Vec<u8>>> {
         Ok(length) => Ok(Some(value[..length].to_vec())),
         // On a disk without attributes the overlay has set none either.
         Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(None),
-        Err(error) => {
-            Err(io::Error::other(format!("the overlay's attribute `{name}` cannot be read: {error}")))
-        }
+        Err(error) => Err(io::Error::other(format!(
+            "the overlay's attribute `{name}` cannot be read: {error}"
+        ))),
     }
 }
 
@@ -173,7 +187,8 @@ fn hide_below(all: &mut Listing, base: &Index, folder: &[u8]) {
     all.extend(base.below(folder).map(|entry| (entry.path.clone(), LayerEntry::Deleted)));
 }
 
-/// Adds the entries of a renamed folder at their new paths, apart from those that the layer has under `names`.
+/// Adds the entries of a renamed folder at their new paths, apart from those that the layer has
+/// under `names`.
 fn show_moved<'a>(
     all: &mut Listing<'a>,
     base: &'a Index,

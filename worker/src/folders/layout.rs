@@ -1,7 +1,8 @@
-//! Unpacks a snapshot's tree archive, plus any task results, into the folder that overlay mounts use as their lower layer. Blocking.
+//! Unpacks a snapshot's tree archive, plus any task results, into the folder that overlay mounts
+//! use as their lower layer. Blocking.
 //!
-//! Only the worker can enter an unpacked tree (a layout), and nothing changes it. So a new version hard-links its unchanged files from the
-//! previous version.
+//! Only the worker can enter an unpacked tree (a layout), and nothing changes it. So a new version
+//! hard-links its unchanged files from the previous version.
 
 use super::stage::StageRecord;
 use super::{paths_in, short_hash};
@@ -25,14 +26,15 @@ use std::time::SystemTime;
 
 pub const FILES: &str = "files";
 const INDEX: &str = "index";
-/// The file that marks an unpacked snapshot (layout) as complete. The file holds the layout's size in bytes, and its timestamp records the
-/// last use.
+/// The file that marks an unpacked snapshot (layout) as complete. The file holds the layout's size
+/// in bytes, and its timestamp records the last use.
 const SIZE: &str = "size";
 /// The disk overhead of an entry, in addition to its content.
 const ENTRY_BYTES: u64 = 4_096;
 
 pub struct Layout {
-    /// The name of the unpacked snapshot. All versions for the same folder and user share the part before the hyphen.
+    /// The name of the unpacked snapshot. All versions for the same folder and user share the part
+    /// before the hyphen.
     pub key: String,
     id: String,
     /// The snapshot's tree, followed by the results to apply on top of it.
@@ -43,10 +45,14 @@ pub struct Layout {
     owner: Option<(u32, u32)>,
 }
 
-/// Returns the time of last use and the size of an unpacked snapshot; `None` if the snapshot is not fully unpacked.
+/// Returns the time of last use and the size of an unpacked snapshot; `None` if the snapshot is not
+/// fully unpacked.
 pub fn usage(layout: &Path) -> Option<(SystemTime, u64)> {
     let file = File::open(layout.join(SIZE)).ok()?;
-    Some((file.metadata().ok()?.modified().ok()?, io::read_to_string(file.take(20)).ok()?.parse().ok()?))
+    Some((
+        file.metadata().ok()?.modified().ok()?,
+        io::read_to_string(file.take(20)).ok()?.parse().ok()?,
+    ))
 }
 
 pub fn index_of(layout: &Path) -> io::Result<Index> {
@@ -61,14 +67,22 @@ impl Layout {
         let mut results = record.contents.clone();
         let trees = record.snapshot.trees().zip(&record.contents.trees);
         trees
-            .map(|(tree, content)| Layout::new(tree, *content, std::mem::take(&mut results), record.owner))
+            .map(|(tree, content)| {
+                Layout::new(tree, *content, std::mem::take(&mut results), record.owner)
+            })
             .collect()
     }
 
-    fn new(tree: &SentTree, content: Manifest, results: Contents, owner: Option<(u32, u32)>) -> Layout {
+    fn new(
+        tree: &SentTree,
+        content: Manifest,
+        results: Contents,
+        owner: Option<(u32, u32)>,
+    ) -> Layout {
         let Contents { results, origins, delivered, .. } = results;
         let family = short_hash(&format!("{owner:?} {}", tree.path));
-        let version = short_hash(&serde_json::json!([tree.id, results, origins, delivered]).to_string());
+        let version =
+            short_hash(&serde_json::json!([tree.id, results, origins, delivered]).to_string());
 
         let contents = [content].into_iter().chain(results).collect();
         Layout {
@@ -92,20 +106,25 @@ impl Layout {
     /// Lists the snapshot with the results applied, by the same rule as in the user's folder.
     fn merge(&self, open: &impl Fn(Manifest) -> Reader) -> io::Result<Vec<Located>> {
         let (snapshot, results) = self.contents.split_first().ok_or(io::ErrorKind::NotFound)?;
-        // Verify the snapshot's id, which the proof of the submitter's identity (voucher) covers: anyone with the account's key could
-        // have changed the blob.
+        // Verify the snapshot's id, which the proof of the submitter's identity (voucher) covers:
+        // anyone with the account's key could have changed the blob.
         let snapshot = archive::open_sent(&mut open(*snapshot), &self.id)?;
         let mut merge = Merge::new(
-            snapshot.ok_or_else(|| invalid("the stored snapshot differs from the submitted one"))?,
+            snapshot
+                .ok_or_else(|| invalid("the stored snapshot differs from the submitted one"))?,
         );
 
         for (origin, content) in &self.delivered {
             merge.note_delivered(&archive::open(&mut open(*content))?.0, origin);
         }
-        // Results without origins count as one attempt's, so the later version wins, as in release 7732dae.
+        // Results without origins count as one attempt's, so the later version wins, as in release
+        // 7732dae.
         let unknown = unknown_origin(TaskId::of_number(0));
         for (number, content) in results.iter().enumerate() {
-            merge.add(archive::open(&mut open(*content))?.0, self.origins.get(number).unwrap_or(&unknown))?;
+            merge.add(
+                archive::open(&mut open(*content))?.0,
+                self.origins.get(number).unwrap_or(&unknown),
+            )?;
         }
         Ok(merge.finish())
     }
@@ -113,8 +132,9 @@ impl Layout {
     /// The index and the files of the version of the same folder that was used last.
     fn last_version(&self, all: &Path) -> Option<(Index, PathBuf)> {
         let family = self.key.split('-').next()?;
-        let versions = paths_in(all)
-            .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(family)));
+        let versions = paths_in(all).filter(|path| {
+            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(family))
+        });
         let last = versions.max_by_key(|path| usage(path))?;
         Some((index_of(&last).ok()?, last.join(FILES)))
     }
@@ -143,7 +163,8 @@ impl Layout {
                 }
                 _ => {
                     current.take_if(|(of, _)| of != tree);
-                    let (_, reader) = current.get_or_insert_with(|| (*tree, open(self.contents[*tree])));
+                    let (_, reader) =
+                        current.get_or_insert_with(|| (*tree, open(self.contents[*tree])));
                     let file = File::create_new(&path)?;
                     room::ask(&file, entry.length())?;
                     archive::extract(reader, (entry, *offset), &mut SparseWriter(&file))?;
@@ -153,10 +174,15 @@ impl Layout {
             self.owner.map_or(Ok(()), |(user, group)| lchown(&path, Some(user), Some(group)))?;
         }
 
-        let index =
-            Index { entries: merged.into_iter().map(|located| located.entry).collect(), ..Index::default() };
+        let index = Index {
+            entries: merged.into_iter().map(|located| located.entry).collect(),
+            ..Index::default()
+        };
         for folder in index.entries.iter().rev().filter(|entry| entry.is_folder()) {
-            fs::set_permissions(files.join(as_path(&folder.path)), Permissions::from_mode(folder.mode))?;
+            fs::set_permissions(
+                files.join(as_path(&folder.path)),
+                Permissions::from_mode(folder.mode),
+            )?;
         }
         fs::write(own.join(INDEX), index.encode()?)?;
         fs::write(

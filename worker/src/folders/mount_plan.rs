@@ -1,8 +1,9 @@
 //! Plans the mounts that show an attempt's snapshot at the submitter's paths. Pure.
 //!
-//! Tree `N` is an overlay: `upperN` holds the task's writes, and `pointsN` adds mount points. If the machine lacks a tree's path, a
-//! substitute folder (stand-in) is mounted over the nearest existing ancestor, whose entries are then bind-mounted into the stand-in. The
-//! machine's own folders never change. Relative paths are below the attempt's stage.
+//! Tree `N` is an overlay: `upperN` holds the task's writes, and `pointsN` adds mount points. If
+//! the machine lacks a tree's path, a substitute folder (stand-in) is mounted over the nearest
+//! existing ancestor, whose entries are then bind-mounted into the stand-in. The machine's own
+//! folders never change. Relative paths are below the attempt's stage.
 
 use super::stage::HOME;
 use crate::keeper::mounts::MountStep;
@@ -24,7 +25,8 @@ pub trait MachineFiles {
     fn real_folder(&self, path: &Path) -> Option<PathBuf>;
     /// What lies at `path`, without following a symlink there.
     fn entry(&self, path: &Path) -> Option<MachineEntry>;
-    /// The folder's entries, at most one more than [`ENTRIES_MAX`]. Empty if the user cannot list the folder.
+    /// The folder's entries, at most one more than [`ENTRIES_MAX`]. Empty if the user cannot list
+    /// the folder.
     fn list(&self, folder: &Path) -> BTreeMap<OsString, MachineEntry>;
 }
 
@@ -55,7 +57,8 @@ enum Mount {
         number: usize,
         exists: bool,
     },
-    /// A host path that stays visible inside a snapshot, such as a local cluster's data folder inside the project.
+    /// A host path that stays visible inside a snapshot, such as a local cluster's data folder
+    /// inside the project.
     Kept,
 }
 
@@ -85,19 +88,22 @@ impl MountPlan {
         let mounts = NeededMounts::find(machine, snapshot, needed)?;
         let mut plan = MountPlan::default();
 
-        // Mount the innermost paths first; the recursive bind mounts of the outer paths then include them.
+        // Mount the innermost paths first; the recursive bind mounts of the outer paths then
+        // include them.
         for (path, mount) in mounts.by_path.iter().rev() {
             let source = mounts.source_of(path, *mount);
             match *mount {
                 Mount::Kept => {}
                 Mount::Tree(number) => plan.overlays.push(number),
                 Mount::StandIn { exists, .. } => {
-                    let entries = if exists { entries_of(machine, path, needed)? } else { BTreeMap::new() };
+                    let entries =
+                        if exists { entries_of(machine, path, needed)? } else { BTreeMap::new() };
                     plan.add_stand_in(path, &source, entries)?;
                 }
             }
 
-            let target = plan.add_target(&mounts, (path, *mount), machine.real_folder(path).is_some())?;
+            let target =
+                plan.add_target(&mounts, (path, *mount), machine.real_folder(path).is_some())?;
             plan.bind(&source, &target, false)?;
         }
         Ok(plan)
@@ -146,9 +152,13 @@ impl MountPlan {
 
         let below = path.strip_prefix(above).map_err(io::Error::other)?;
         let outer_source = mounts.source_of(above, outer);
-        let points =
-            if let Mount::Tree(number) = outer { points_of(number).into() } else { outer_source.clone() };
-        let kind = if is_here || mount != Mount::Kept { MachineEntry::Folder } else { MachineEntry::File };
+        let points = if let Mount::Tree(number) = outer {
+            points_of(number).into()
+        } else {
+            outer_source.clone()
+        };
+        let kind =
+            if is_here || mount != Mount::Kept { MachineEntry::Folder } else { MachineEntry::File };
         self.add_point(&points.join(below), kind);
         Ok(outer_source.join(below))
     }
@@ -160,12 +170,17 @@ impl MountPlan {
     }
 
     fn bind(&mut self, source: &Path, target: &Path, is_optional: bool) -> io::Result<()> {
-        self.steps.push(MountStep::Bind { source: c_path(source)?, target: c_path(target)?, is_optional });
+        self.steps.push(MountStep::Bind {
+            source: c_path(source)?,
+            target: c_path(target)?,
+            is_optional,
+        });
         Ok(())
     }
 }
 
-/// The entries of a folder that its stand-in shows. If the user cannot list the folder, these are only the needed ones.
+/// The entries of a folder that its stand-in shows. If the user cannot list the folder, these are
+/// only the needed ones.
 fn entries_of(
     machine: &impl MachineFiles,
     folder: &Path,
@@ -179,7 +194,8 @@ fn entries_of(
     if entries.len() > ENTRIES_MAX {
         let folder = folder.display();
         return Err(io::Error::other(format!(
-            "{folder} has over {ENTRIES_MAX} entries here; create the task's folder on this machine"
+            "{folder} has over {ENTRIES_MAX} entries here; create the task's folder on this \
+             machine"
         )));
     }
     Ok(entries)
@@ -189,7 +205,10 @@ fn entries_of(
 fn resolve(machine: &impl MachineFiles, path: &Path) -> (PathBuf, PathBuf) {
     let found = path.ancestors().find_map(|known| {
         let real = machine.real_folder(known)?;
-        Some((real.clone(), real.components().chain(path.strip_prefix(known).ok()?.components()).collect()))
+        Some((
+            real.clone(),
+            real.components().chain(path.strip_prefix(known).ok()?.components()).collect(),
+        ))
     });
     found.unwrap_or_else(|| ("/".into(), path.to_owned()))
 }
@@ -206,7 +225,9 @@ impl NeededMounts {
         let is_covered = |path: &PathBuf| trees.iter().any(|tree| path.starts_with(tree));
 
         let home = snapshot.home.as_ref().map(|home| resolve(machine, Path::new(home)));
-        if let Some((nearest, home)) = home.filter(|(_, home)| may_travel(home) && !is_covered(home)) {
+        if let Some((nearest, home)) =
+            home.filter(|(_, home)| may_travel(home) && !is_covered(home))
+        {
             if nearest != home {
                 mounts.by_path.insert(home.clone(), Mount::StandIn { number: 0, exists: false });
                 incomplete.insert(nearest);
@@ -229,15 +250,18 @@ impl NeededMounts {
         machine: &impl MachineFiles,
         snapshot: &Snapshot,
     ) -> io::Result<BTreeSet<PathBuf>> {
-        let mut trees: Vec<_> = snapshot.trees().map(|tree| Path::new(&tree.path)).zip(0..).collect();
+        let mut trees: Vec<_> =
+            snapshot.trees().map(|tree| Path::new(&tree.path)).zip(0..).collect();
         trees.sort();
 
         let mut incomplete = BTreeSet::new();
         let mut outer: Option<(&Path, PathBuf)> = None;
         for (named, number) in trees {
-            // Do not resolve the machine's symlinks for a path inside another tree, which hides them.
-            if let Some(path) =
-                outer.as_ref().and_then(|(outer, real)| Some(real.join(named.strip_prefix(outer).ok()?)))
+            // Do not resolve the machine's symlinks for a path inside another tree, which hides
+            // them.
+            if let Some(path) = outer
+                .as_ref()
+                .and_then(|(outer, real)| Some(real.join(named.strip_prefix(outer).ok()?)))
             {
                 self.by_path.entry(path).or_insert(Mount::Tree(number));
                 continue;
@@ -289,19 +313,26 @@ mod tests {
         }
 
         fn entry(&self, path: &Path) -> Option<MachineEntry> {
-            self.0.iter().any(|known| Path::new(known).starts_with(path)).then_some(MachineEntry::Folder)
+            self.0
+                .iter()
+                .any(|known| Path::new(known).starts_with(path))
+                .then_some(MachineEntry::Folder)
         }
 
         fn list(&self, folder: &Path) -> BTreeMap<OsString, MachineEntry> {
-            let names =
-                self.0.iter().filter_map(|known| Path::new(known).strip_prefix(folder).ok()?.iter().next());
+            let names = self
+                .0
+                .iter()
+                .filter_map(|known| Path::new(known).strip_prefix(folder).ok()?.iter().next());
             names.map(|name| (name.to_owned(), MachineEntry::Folder)).collect()
         }
     }
 
     fn steps(machine: &'static [&'static str], trees: &[&str]) -> String {
-        let mut others: Vec<_> =
-            trees.iter().map(|path| SentTree { path: (*path).to_owned(), id: String::new() }).collect();
+        let mut others: Vec<_> = trees
+            .iter()
+            .map(|path| SentTree { path: (*path).to_owned(), id: String::new() })
+            .collect();
         let snapshot = Snapshot {
             folder: others.remove(0),
             others,
@@ -329,12 +360,16 @@ mod tests {
         );
         assert_eq!(
             steps(&["/home/b"], &["/home/a/p"]),
-            "tree0 on home/p, home on stand-in1/a, /home/b on stand-in1/b, close stand-in1, stand-in1 on /home"
+            "tree0 on home/p, home on stand-in1/a, /home/b on stand-in1/b, close stand-in1, \
+             stand-in1 on /home"
         );
         assert_eq!(
             steps(&["/home/a/p/.lote"], &["/home/a/p", "/home/a/p/.venv"]),
             "tree1 on tree0/.venv, /home/a/p/.lote on tree0/.lote, tree0 on /home/a/p"
         );
-        assert_eq!(steps(&["/etc"], &["/link/p"]), "/link/p leads to a system folder on this machine");
+        assert_eq!(
+            steps(&["/etc"], &["/link/p"]),
+            "/link/p leads to a system folder on this machine"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Looks at the machine for a [`MountPlan`], and makes the folders in the stage that the keeper then mounts. Blocking.
+//! Looks at the machine for a [`MountPlan`], and makes the folders in the stage that the keeper
+//! then mounts. Blocking.
 
 use super::layout::FILES;
 use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_path, points_of};
@@ -42,7 +43,8 @@ pub fn prepare(
         if planned.points.contains_key(Path::new(&points_of(number))) {
             lower.push(points_of(number));
         }
-        // The task's `fsync` has to work where its changes come back. An environment's changes are discarded.
+        // The task's `fsync` has to work where its changes come back. An environment's changes are
+        // discarded.
         let is_volatile = record.environments.contains(&number);
         overlays.push(overlay(stage, number, &lower.join(":"), is_volatile)?);
     }
@@ -72,17 +74,25 @@ pub fn try_mount(stage: &Stage) -> io::Result<()> {
     tried
 }
 
-/// Returns an overlay's mount options and target. Paths are relative, because mount options cannot safely quote every path.
-fn overlay(stage: &Stage, number: usize, lower: &str, is_volatile: bool) -> io::Result<(CString, CString)> {
+/// Returns an overlay's mount options and target. Paths are relative, because mount options cannot
+/// safely quote every path.
+fn overlay(
+    stage: &Stage,
+    number: usize,
+    lower: &str,
+    is_volatile: bool,
+) -> io::Result<(CString, CString)> {
     for name in [UPPER, "work", "tree"] {
         make_folder(&stage.0.join(format!("{name}{number}")), 0o700)?;
     }
 
-    // Without `redirect_dir` a task cannot rename a folder of the snapshot, but user namespaces refuse the option.
+    // Without `redirect_dir` a task cannot rename a folder of the snapshot, but user namespaces
+    // refuse the option.
     let rights = if is_real_root() { "redirect_dir=on" } else { "userxattr" };
     let volatile = if is_volatile { ",volatile" } else { "" };
     let options = format!(
-        "lowerdir={lower},upperdir={UPPER}{number},workdir=work{number},index=off,metacopy=off,{rights}{volatile}"
+        "lowerdir={lower},upperdir={UPPER}{number},workdir=work{number},index=off,metacopy=off,\
+         {rights}{volatile}"
     );
     Ok((c_path(options)?, c_path(format!("tree{number}"))?))
 }
@@ -108,7 +118,9 @@ impl MachineFiles for ThisMachine {
     fn list(&self, folder: &Path) -> BTreeMap<OsString, MachineEntry> {
         let listed = fs::read_dir(folder).into_iter().flatten().flatten().take(ENTRIES_MAX + 1);
         listed
-            .filter_map(|one| Some((one.file_name(), entry_of(&one.path(), one.file_type().ok()?)?)))
+            .filter_map(|one| {
+                Some((one.file_name(), entry_of(&one.path(), one.file_type().ok()?)?))
+            })
             .collect()
     }
 }

@@ -1,4 +1,5 @@
-//! Handles coordinators' requests about a user's folder: checks whether this machine has it, and writes results into it as that user.
+//! Handles coordinators' requests about a user's folder: checks whether this machine has it, and
+//! writes results into it as that user.
 
 use super::{Folders, blocking};
 use crate::attempt::output::as_user;
@@ -18,9 +19,11 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Limits concurrent folder checks, because each check blocks a thread while a file server is unreachable.
+/// Limits concurrent folder checks, because each check blocks a thread while a file server is
+/// unreachable.
 static LOOKS: Semaphore = Semaphore::const_new(64);
-/// Serialises the writing of results, because a new leader may repeat a delivery that is still running.
+/// Serialises the writing of results, because a new leader may repeat a delivery that is still
+/// running.
 static WRITING: Turns<(String, Option<u32>)> = Turns::new();
 const NOBODY: u32 = 65_534;
 
@@ -40,7 +43,8 @@ fn user(user: u32, group: u32, groups: Vec<u32>) -> User {
     }
 }
 
-/// Checks whether this machine sees the submitter's folder. `user` is the user id with which this worker would write there.
+/// Checks whether this machine sees the submitter's folder. `user` is the user id with which this
+/// worker would write there.
 fn look(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
     let first = look_once(folder, marker, user);
     if !matches!(first, Sight::Other | Sight::Missing) {
@@ -54,11 +58,12 @@ fn look(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
 }
 
 fn look_once(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
-    let sight =
-        folder.metadata().and_then(|found| match folder.join(marker_name(marker)).symlink_metadata() {
+    let sight = folder.metadata().and_then(|found| {
+        match folder.join(marker_name(marker)).symlink_metadata() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Sight::Other),
             marker => Ok(Sight::Same { inode: found.ino(), is_owner: Some(marker?.uid()) == user }),
-        });
+        }
+    });
     sight.unwrap_or_else(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => Sight::Missing,
         ErrorKind::PermissionDenied => Sight::Closed,
@@ -67,7 +72,8 @@ fn look_once(folder: &Path, marker: u64, user: Option<u32>) -> Sight {
 }
 
 impl FolderRequests {
-    /// Returns the user to act as, by the same rules as for the job's tasks. `None` is the worker's own user.
+    /// Returns the user to act as, by the same rules as for the job's tasks. `None` is the worker's
+    /// own user.
     async fn user(&self, person: Option<Person>) -> Result<Option<User>, String> {
         match person {
             None if self.task_users == TaskUsers::Worker => Ok(None),
@@ -76,7 +82,9 @@ impl FolderRequests {
                 let here = self.people.here(&person).await.map_err(|failure| failure.message)?;
                 Ok(Some(user(here.user, here.group, here.groups)))
             }
-            _ => Err("the worker of the submitting machine cannot act as the job's user".to_owned()),
+            _ => {
+                Err("the worker of the submitting machine cannot act as the job's user".to_owned())
+            }
         }
     }
 
@@ -90,18 +98,22 @@ impl FolderRequests {
                     .as_ref()
                     .ok()
                     .map(|user| user.as_ref().map_or(own.as_raw(), |user| user.credentials.user));
-                let reader =
-                    found.unwrap_or_else(|_| own.is_root().then(|| user(NOBODY, NOBODY, Vec::new())));
+                let reader = found
+                    .unwrap_or_else(|_| own.is_root().then(|| user(NOBODY, NOBODY, Vec::new())));
                 let sight = blocking(move || {
                     let _place = place;
                     as_user(reader.as_ref(), || Ok(look(Path::new(&folder), marker, writer)))
                 });
                 Response::Seen(sight.await.unwrap_or(Sight::Unknown))
             }
-            (Action::Write(order), user) => Response::Written(self.deliver(folder, user, *order).await),
+            (Action::Write(order), user) => {
+                Response::Written(self.deliver(folder, user, *order).await)
+            }
             (Action::Deliver { job, results }, user) => {
                 let outcomes = self.deliver(folder, user, released::order(job, results)).await;
-                Response::Delivered(outcomes.into_iter().map(|outcome| outcome.map(Into::into)).collect())
+                Response::Delivered(
+                    outcomes.into_iter().map(|outcome| outcome.map(Into::into)).collect(),
+                )
             }
         }
     }
@@ -117,12 +129,16 @@ impl FolderRequests {
             Err(why) => return vec![Err(why)],
         };
 
-        let turn =
-            WRITING.of((folder.clone(), user.as_ref().map(|user| user.credentials.user))).lock_owned().await;
+        let turn = WRITING
+            .of((folder.clone(), user.as_ref().map(|user| user.credentials.user)))
+            .lock_owned()
+            .await;
         let store = self.folders.store.clone();
         let writing = blocking(move || {
             let _turn = turn;
-            user_process::deliver(user.as_ref(), folder, &order, |content| store.remote_reader(content))
+            user_process::deliver(user.as_ref(), folder, &order, |content| {
+                store.remote_reader(content)
+            })
         });
         writing.await.unwrap_or_else(|error| vec![Err(error.to_string())])
     }

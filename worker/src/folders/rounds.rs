@@ -1,7 +1,8 @@
 //! Stores the files that `--sync` names while their attempt runs.
 //!
-//! Each *round* is a tree with all of these files, so the last round alone lets another machine resume. A round holds only versions that
-//! no process was writing. The exception is a file that only grows: it is marked with `log_from`, and delivered for watching.
+//! Each *round* is a tree with all of these files, so the last round alone lets another machine
+//! resume. A round holds only versions that no process was writing. The exception is a file that
+//! only grows: it is marked with `log_from`, and delivered for watching.
 
 use super::changes::{Base, Change, Changes, ContentSource, is_bytecode_folder};
 use super::layer::{Layer, LayerEntry};
@@ -27,7 +28,8 @@ use tokio::time::Instant;
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 /// The pauses double from this one, so that the user soon sees that `--sync` works.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// A pause is this many times as long as the work before it, so that rounds take at most a tenth of the time.
+/// A pause is this many times as long as the work before it, so that rounds take at most a tenth of
+/// the time.
 const PAUSE_PER_WORK: u32 = 9;
 const TRIES: u32 = 3;
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -126,7 +128,8 @@ impl Folders {
     }
 }
 
-/// Lists the changes that the patterns name, with their parent folders. Output files travel on their own.
+/// Lists the changes that the patterns name, with their parent folders. Output files travel on
+/// their own.
 pub(super) fn list_synced(stage: &Stage, record: &StageRecord, base: &Base) -> io::Result<Changes> {
     let patterns = SyncPatterns::new(&record.snapshot.sync).map_err(io::Error::other)?;
     let upper = Arc::new(Layer::at(&stage.upper(0))?);
@@ -147,7 +150,8 @@ pub(super) fn list_synced(stage: &Stage, record: &StageRecord, base: &Base) -> i
 }
 
 impl RoundMemory {
-    /// The round that has the closed versions of open files. A round made without it would remove those files from the user's folder.
+    /// The round that has the closed versions of open files. A round made without it would remove
+    /// those files from the user's folder.
     pub(super) fn last_round(&self, stage: &Stage) -> io::Result<Option<Manifest>> {
         match self.last_round {
             None => stage.last_round(),
@@ -160,8 +164,9 @@ impl RoundMemory {
         stage.write_last_round(content)
     }
 
-    /// Replaces each open file by its last closed version, marks it for watching, or leaves it out. With `may_wait`, a newly opened file
-    /// fails the round instead, because the task is probably in the middle of a checkpoint.
+    /// Replaces each open file by its last closed version, marks it for watching, or leaves it out.
+    /// With `may_wait`, a newly opened file fails the round instead, because the task is probably
+    /// in the middle of a checkpoint.
     pub(super) fn settle_open_files(
         &mut self,
         changes: &mut Changes,
@@ -186,7 +191,8 @@ impl RoundMemory {
                 changes.inside.insert(path, closed);
             } else if change.entry.base.is_none() {
                 let earlier = before.get(&path).and_then(Option::as_ref);
-                let has_only_grown = earlier.map_or(Ok(false), |earlier| begins_with(&change, earlier))?;
+                let has_only_grown =
+                    earlier.map_or(Ok(false), |earlier| begins_with(&change, earlier))?;
                 self.open.insert(path.clone(), change.write(&mut io::sink())?.content);
                 if has_only_grown {
                     change.entry.log_from = Some(0);
@@ -216,12 +222,14 @@ fn closed_versions(mut round: Reader) -> io::Result<BTreeMap<Vec<u8>, Change>> {
     let (index, _) = archive::open(&mut round)?;
     let round = Arc::new(Mutex::new(round));
 
-    let is_closed_file =
-        |entry: &Entry| matches!(entry.content, Some(Content::File { .. })) && entry.log_from.is_none();
-    let versions = index.with_offsets().filter(|(entry, _)| is_closed_file(entry)).map(|(entry, offset)| {
-        let source = Some(ContentSource::Round(Arc::clone(&round), offset));
-        (entry.path.clone(), Change { entry: entry.clone(), source })
-    });
+    let is_closed_file = |entry: &Entry| {
+        matches!(entry.content, Some(Content::File { .. })) && entry.log_from.is_none()
+    };
+    let versions =
+        index.with_offsets().filter(|(entry, _)| is_closed_file(entry)).map(|(entry, offset)| {
+            let source = Some(ContentSource::Round(Arc::clone(&round), offset));
+            (entry.path.clone(), Change { entry: entry.clone(), source })
+        });
     Ok(versions.collect())
 }
 
@@ -230,8 +238,8 @@ fn begins_with(change: &Change, content: &Content) -> io::Result<bool> {
     Ok(Content::of_file(layer.file(path)?.take(content.length()))? == *content)
 }
 
-/// Fails if a closed file has changed while the round was written. A file that has only grown passes: a log that is opened for each
-/// line would otherwise prevent every round.
+/// Fails if a closed file has changed while the round was written. A file that has only grown
+/// passes: a log that is opened for each line would otherwise prevent every round.
 pub(super) fn check_unchanged(changes: &Changes, written: &Index) -> io::Result<()> {
     for (change, entry) in
         changes.inside.values().zip(&written.entries).filter(|(_, entry)| entry.log_from.is_none())
@@ -241,7 +249,10 @@ pub(super) fn check_unchanged(changes: &Changes, written: &Index) -> io::Result<
         else {
             continue;
         };
-        let now = layer.file(path).and_then(|file| file.metadata()).map_err(|_| changed_meanwhile(path))?;
+        let now = layer
+            .file(path)
+            .and_then(|file| file.metadata())
+            .map_err(|_| changed_meanwhile(path))?;
         if stamp(&now) == stamp(found) {
             continue;
         }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::{fs, io};
 
 impl Folders {
-    /// Stores the files of an attempt that has ended. After an error they wait on this machine, and are visible at `shown_at`.
+    /// Stores the files of an attempt that has ended. After an error they wait on this machine, and
+    /// are visible at `shown_at`.
     ///
     /// `record` serves for a stage that a worker of release 7732dae made.
     pub async fn save(
@@ -48,7 +49,11 @@ impl Folders {
     }
 
     /// Returns `None` if the attempt has nothing to store.
-    fn record_of_ended(&self, stage: &Stage, mut fallback: StageRecord) -> io::Result<Option<StageRecord>> {
+    fn record_of_ended(
+        &self,
+        stage: &Stage,
+        mut fallback: StageRecord,
+    ) -> io::Result<Option<StageRecord>> {
         if !stage.upper(0).try_exists()? {
             stage.remove();
             if self.has_unsent(stage) {
@@ -69,7 +74,8 @@ impl Folders {
         })))
     }
 
-    /// Stores a stage and removes it. If files cannot be read, stores the others, keeps the stage, and names those files.
+    /// Stores a stage and removes it. If files cannot be read, stores the others, keeps the stage,
+    /// and names those files.
     pub(super) async fn store_stage(
         self: &Arc<Self>,
         stage: &Stage,
@@ -80,7 +86,8 @@ impl Folders {
         // What the task had not synced may be torn after a reboot.
         let kind = if record.boot == self.boot { kind } else { ResultKind::Crashed };
         let stored = async {
-            let changes = Arc::new(self.list_changes(stage, record, retries).await.map_err(Error::Read)?);
+            let changes =
+                Arc::new(self.list_changes(stage, record, retries).await.map_err(Error::Read)?);
             // Even an empty result undoes the attempt's rounds.
             if !changes.is_empty() || !record.snapshot.sync.is_empty() {
                 retrying(retries, || self.send(record, kind, Arc::clone(&changes))).await?;
@@ -113,14 +120,15 @@ impl Folders {
         let record = record.clone();
         blocking(move || {
             let is_untouched = fs::read_dir(stage.upper(0))?.next().is_none();
-            let base = if has_base && !is_untouched { this.base_of(&stage)? } else { Base::default() };
+            let base =
+                if has_base && !is_untouched { this.base_of(&stage)? } else { Base::default() };
             Changes::of_ended(&stage, &record, &base)
         })
         .await
     }
 
-    /// Unpacked snapshots are not synced, so those of an earlier boot cannot be trusted. Without its base a result still has all that the
-    /// task wrote, but replaces and removes nothing.
+    /// Unpacked snapshots are not synced, so those of an earlier boot cannot be trusted. Without
+    /// its base a result still has all that the task wrote, but replaces and removes nothing.
     async fn unpack_base_again(&self, record: &StageRecord, retries: Retries) -> bool {
         let Some(layout) = Layout::all_of(record).into_iter().next() else { return false };
         let unpacked = self.lay_out(layout, retries).await;
@@ -147,7 +155,11 @@ impl Folders {
         let facts = ResultFacts { kind, remarks: changes.remarks.clone(), ..record.facts.clone() };
         let pack = move |tree: &mut dyn io::Write| {
             let index = changes.write(tree)?;
-            if kind == ResultKind::Round { rounds::check_unchanged(&changes, &index) } else { Ok(()) }
+            if kind == ResultKind::Round {
+                rounds::check_unchanged(&changes, &index)
+            } else {
+                Ok(())
+            }
         };
 
         let ticket = record.ticket.clone();
@@ -160,7 +172,12 @@ impl Folders {
     }
 
     /// Lets the job's state say that files wait on this machine.
-    pub(super) async fn report_unsent(&self, record: &StageRecord, kind: ResultKind, error: &Error) {
+    pub(super) async fn report_unsent(
+        &self,
+        record: &StageRecord,
+        kind: ResultKind,
+        error: &Error,
+    ) {
         let Some(ticket) = record.ticket.clone() else { return };
         let request = Request::ResultUnsent { ticket, kind, reason: reason(error) };
         if let Err(error) = self.store.tell_about_result(request).await {

@@ -1,4 +1,5 @@
-//! An attempt's staging folder (stage): the files that the attempt writes, and the record that says whose they are. Blocking.
+//! An attempt's staging folder (stage): the files that the attempt writes, and the record that says
+//! whose they are. Blocking.
 
 use super::{make_folder, remove};
 use lote_shared::chunks::Manifest;
@@ -53,7 +54,8 @@ pub enum StageEnding {
 }
 
 impl Stage {
-    /// Creates the staging folder and records the unpacked snapshots that the attempt uses, which protects them from eviction.
+    /// Creates the staging folder and records the unpacked snapshots that the attempt uses, which
+    /// protects them from eviction.
     pub(super) fn create(&self, layouts: &[String]) -> io::Result<()> {
         make_folder(&self.0, 0o711)?;
         fs::write(self.0.join(LAYOUTS), layouts.join("\n"))
@@ -64,7 +66,8 @@ impl Stage {
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    /// The overlay's upper directory, which holds the task's writes to a tree. Tree 0 is the task's own folder.
+    /// The overlay's upper directory, which holds the task's writes to a tree. Tree 0 is the task's
+    /// own folder.
     pub fn upper(&self, tree: usize) -> PathBuf {
         self.0.join(format!("{UPPER}{tree}"))
     }
@@ -76,9 +79,11 @@ impl Stage {
     /// Whether the task may have written anything. A folder that cannot be listed counts.
     pub(super) fn may_have_changes(&self) -> bool {
         let is_written = |path: &PathBuf| {
-            path.file_name().is_some_and(|name| name == HOME || name.to_string_lossy().starts_with(UPPER))
+            path.file_name()
+                .is_some_and(|name| name == HOME || name.to_string_lossy().starts_with(UPPER))
         };
-        let is_empty = |path: PathBuf| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+        let is_empty =
+            |path: PathBuf| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
 
         match fs::read_dir(&self.0) {
             Ok(mut entries) => entries.any(|entry| match entry {
@@ -135,12 +140,18 @@ impl Stage {
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
-        Ok(serde_json::from_reader(BufReader::new(File::open(self.0.join(name))?.take(RECORD_BYTES_MAX)))?)
+        Ok(serde_json::from_reader(BufReader::new(
+            File::open(self.0.join(name))?.take(RECORD_BYTES_MAX),
+        ))?)
     }
 
     fn write(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
-        let mut file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(self.0.join(name))?;
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(self.0.join(name))?;
         file.write_all(&serde_json::to_vec(value)?)
     }
 }

@@ -28,8 +28,8 @@ impl TestStage {
         let stage = Stage(folder.path().to_owned());
         fs::create_dir(stage.upper(0)).unwrap();
 
-        let others =
-            ["/data/archive", "/p/.venv"].map(|path| SentTree { path: path.to_owned(), id: String::new() });
+        let others = ["/data/archive", "/p/.venv"]
+            .map(|path| SentTree { path: path.to_owned(), id: String::new() });
         let record = StageRecord {
             producer: Producer {
                 node: NodeKey(1),
@@ -79,12 +79,17 @@ fn packed(changes: &Changes) -> Cursor<Vec<u8>> {
 fn files(changes: &Changes) -> String {
     let mut tree = packed(changes);
     let (index, _) = archive::open(&mut tree).unwrap();
-    let shown = index.with_offsets().filter(|(entry, _)| !entry.is_folder()).map(|item @ (entry, _)| {
-        let mut content = Vec::new();
-        archive::extract(&mut tree, item, &mut content).unwrap();
-        let sign = if entry.log_from.is_some() { "+=" } else { "=" };
-        format!("{}{sign}{}", as_path(&entry.path).display(), String::from_utf8(content).unwrap())
-    });
+    let shown =
+        index.with_offsets().filter(|(entry, _)| !entry.is_folder()).map(|item @ (entry, _)| {
+            let mut content = Vec::new();
+            archive::extract(&mut tree, item, &mut content).unwrap();
+            let sign = if entry.log_from.is_some() { "+=" } else { "=" };
+            format!(
+                "{}{sign}{}",
+                as_path(&entry.path).display(),
+                String::from_utf8(content).unwrap()
+            )
+        });
     shown.chain(index.dropped.iter().map(|path| format!("-{path}"))).collect::<Vec<_>>().join(" ")
 }
 
@@ -195,8 +200,8 @@ fn a_round_is_void_if_a_file_changed_while_it_was_written() {
 fn a_full_disk_does_not_lose_the_last_round() {
     let test = TestStage::new();
     let store = ChunkStore::open(&test.stage.0.join("chunks")).unwrap();
-    let [first, second] =
-        [b"1", b"2"].map(|bytes| FileWriter::cached(&store, ()).copy_from(Cursor::new(bytes)).unwrap().0);
+    let [first, second] = [b"1", b"2"]
+        .map(|bytes| FileWriter::cached(&store, ()).copy_from(Cursor::new(bytes)).unwrap().0);
     let mut memory = RoundMemory::default();
     assert_eq!(memory.last_round(&test.stage).unwrap(), None);
     memory.set_last_round(&test.stage, first).unwrap();

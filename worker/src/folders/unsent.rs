@@ -1,4 +1,5 @@
-//! Keeps the stages whose attempts are gone and whose files are not stored yet, and tries again and again to store them.
+//! Keeps the stages whose attempts are gone and whose files are not stored yet, and tries again and
+//! again to store them.
 
 use super::layer::{Layer, LayerEntry};
 use super::stage::{Stage, StageEnding};
@@ -18,7 +19,8 @@ use tokio::time::Instant;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// How long a returning worker stores files before it reports to the leader. This is less than a pool waits for a machine by default.
+/// How long a returning worker stores files before it reports to the leader. This is less than a
+/// pool waits for a machine by default.
 const HELLO_DELAY_MAX: Duration = Duration::from_secs(180);
 /// The same, if attempts still run and need their lease.
 const HELLO_DELAY_WHILE_RUNNING: Duration = Duration::from_secs(3);
@@ -27,10 +29,12 @@ const HELLO_DELAY_WHILE_RUNNING: Duration = Duration::from_secs(3);
 pub(super) type UnsentSchedule = BTreeMap<PathBuf, (Instant, Duration)>;
 
 impl Folders {
-    /// Sets all stages aside, except those of the attempts in `keys`, which the worker adopts. Blocking.
+    /// Sets all stages aside, except those of the attempts in `keys`, which the worker adopts.
+    /// Blocking.
     pub fn keep_stages<'a>(&self, keys: impl Iterator<Item = &'a str>) {
         let kept: BTreeSet<PathBuf> = keys.map(|key| self.stage(key).0).collect();
-        let stages: Vec<PathBuf> = self.boots().flat_map(|boot| paths_in(&boot.join(STAGES))).collect();
+        let stages: Vec<PathBuf> =
+            self.boots().flat_map(|boot| paths_in(&boot.join(STAGES))).collect();
         for stage in stages {
             let in_this_boot = self.root.join(STAGES).join(stage.file_name().unwrap_or_default());
             if !kept.contains(&in_this_boot) || fs::rename(&stage, in_this_boot).is_err() {
@@ -52,8 +56,11 @@ impl Folders {
 
         // A sweep must find the stage in one of its two places, or it would evict the stage's base.
         let _claims = self.claims.lock();
-        let name =
-            format!("{}-{:08x}", stage.file_name().unwrap_or_default().display(), rand::random::<u32>());
+        let name = format!(
+            "{}-{:08x}",
+            stage.file_name().unwrap_or_default().display(),
+            rand::random::<u32>()
+        );
         if let Err(error) = fs::rename(stage, self.unsent.join(name)) {
             tracing::warn!(%error, path = %stage.display(), "could not move a task's unsent files; they are stored after the worker's next start");
         }
@@ -65,13 +72,15 @@ impl Folders {
             .any(|path| path.file_name().is_some_and(|found| found.as_bytes().starts_with(name)))
     }
 
-    /// Returns the work to await before the worker's first hello, if it has found unsent files. The hello makes the leader start the
-    /// interrupted tasks again, and they should start with these files.
+    /// Returns the work to await before the worker's first hello, if it has found unsent files. The
+    /// hello makes the leader start the interrupted tasks again, and they should start with these
+    /// files.
     pub fn work_before_hello(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let delay = self.hello_delay.lock().take()?;
         let this = Arc::clone(self);
         Some(async move {
-            let storing = tokio::spawn(this.store_unsent(Retries { patience: delay, ..Retries::default() }));
+            let storing =
+                tokio::spawn(this.store_unsent(Retries { patience: delay, ..Retries::default() }));
             // The upload continues after the delay.
             let _ = tokio::time::timeout(delay, storing).await;
         })
@@ -113,11 +122,16 @@ impl Folders {
     async fn store_one(self: &Arc<Self>, stage: Stage, retries: Retries) -> io::Result<()> {
         let own = stage.clone();
         let (record, ending) = blocking(move || Ok((own.record(), own.ending()))).await?;
-        let record =
-            record.map_err(|error| io::Error::other(format!("no record says whose they are: {error}")))?;
+        let record = record
+            .map_err(|error| io::Error::other(format!("no record says whose they are: {error}")))?;
 
         if let StageEnding::Unsent(kind) = ending {
-            if self.store_stage(&stage, &record, kind, retries).await.map_err(io::Error::other)?.is_none() {
+            if self
+                .store_stage(&stage, &record, kind, retries)
+                .await
+                .map_err(io::Error::other)?
+                .is_none()
+            {
                 tracing::info!(attempt = %record.producer.attempt, "stored the files that an earlier attempt had left on this machine");
                 return Ok(());
             }
@@ -127,7 +141,8 @@ impl Folders {
     }
 }
 
-/// Makes the files of a stage visible at `place` in the task's directory. They are hard links, because that directory expires.
+/// Makes the files of a stage visible at `place` in the task's directory. They are hard links,
+/// because that directory expires.
 pub(super) fn show(stage: &Stage, place: &Path) -> io::Result<()> {
     let upper = Layer::at(&stage.upper(0))?;
     // The user cannot reach the tree before it is whole.

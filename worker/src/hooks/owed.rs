@@ -1,7 +1,8 @@
 //! The epilogs that this machine still has to run, as one file for each attempt.
 //!
-//! The file is written before the prolog and removed after the epilog. So a worker that restarts repeats no finished epilog, and can run
-//! the epilogs of attempts that were lost with a keeper or a reboot.
+//! The file is written before the prolog and removed after the epilog. So a worker that restarts
+//! repeats no finished epilog, and can run the epilogs of attempts that were lost with a keeper or
+//! a reboot.
 
 use super::HookJob;
 use std::fs::{self, File};
@@ -20,9 +21,11 @@ impl OwedEpilogs {
         OwedEpilogs { folder: data_dir.join("epilogs") }
     }
 
-    /// Creates the folder. Returns whether it existed, that is, whether the previous worker kept these records.
+    /// Creates the folder. Returns whether it existed, that is, whether the previous worker kept
+    /// these records.
     pub fn create(&self) -> bool {
-        fs::create_dir(&self.folder).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+        fs::create_dir(&self.folder)
+            .is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
     }
 
     /// Deletes all records, as they would be incomplete after a time without an epilog.

@@ -59,7 +59,9 @@ impl WorkerConfig {
         client::KeeperConfig {
             directory: self.data_dir.join("keeper"),
             command: self.keeper_command.clone(),
-            environment: Vec::from_iter(open_files::before().map(|limit| (open_files::VARIABLE, limit))),
+            environment: Vec::from_iter(
+                open_files::before().map(|limit| (open_files::VARIABLE, limit)),
+            ),
             wants_scope: self.task_users.is_some_and(|users| users != TaskUsers::Worker),
             longest_grace: self.longest_grace(),
         }

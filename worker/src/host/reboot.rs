@@ -1,9 +1,12 @@
-//! Tells the leader which boot the machine is in, and runs the operator's reboot command on the leader's order.
+//! Tells the leader which boot the machine is in, and runs the operator's reboot command on the
+//! leader's order.
 
 use crate::context::HostContext;
 use crate::keeper::scope::is_machine_stopping;
 use lote_shared::hook;
-use lote_shared::model::{BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp};
+use lote_shared::model::{
+    BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp,
+};
 use lote_shared::protocol::host::HostMessage;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +15,8 @@ use std::{fs, io};
 
 /// The report is repeated, because a cluster below version 12 drops it.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
-/// Names the last order that this worker obeyed, so that a restart of the worker does not repeat the command.
+/// Names the last order that this worker obeyed, so that a restart of the worker does not repeat
+/// the command.
 const OBEYED_FILE: &str = "last-reboot-order";
 
 #[derive(Clone)]
@@ -89,7 +93,8 @@ fn read_boot(has_reboot_command: bool) -> io::Result<MachineBoot> {
     })
 }
 
-/// Records the order, and returns whether it is new. The file needs no sync, because the order ends with the boot.
+/// Records the order, and returns whether it is new. The file needs no sync, because the order ends
+/// with the boot.
 fn record(path: &Path, order: RebootOrder) -> io::Result<bool> {
     let text = order.issued.0.to_string();
     match fs::read(path) {

@@ -1,6 +1,8 @@
-//! The three ways in which all tasks of a host end at once: the worker is told to stop them, the machine shuts down, or the keeper dies.
+//! The three ways in which all tasks of a host end at once: the worker is told to stop them, the
+//! machine shuts down, or the keeper dies.
 //!
-//! Each time the host keeps its session for a while, so that the attempts can store their results and report why they ended.
+//! Each time the host keeps its session for a while, so that the attempts can store their results
+//! and report why they ended.
 
 use super::{Control, GenerationEnd, Host};
 use crate::attempt::container::orphans;
@@ -13,14 +15,20 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// How long a stopping worker waits, after the tasks' grace period, for the leader to acknowledge the last reports.
+/// How long a stopping worker waits, after the tasks' grace period, for the leader to acknowledge
+/// the last reports.
 const FAREWELL: Duration = Duration::from_secs(3);
-/// How long attempts get to store their results and report, after a shutdown or the keeper's death has ended their processes.
+/// How long attempts get to store their results and report, after a shutdown or the keeper's death
+/// has ended their processes.
 const REPORT_WITHIN: Duration = Duration::from_secs(30);
 const QUIET_LOOK: Duration = Duration::from_millis(10);
 
 impl Host {
-    pub(super) async fn stop(mut self, grace: Duration, done: oneshot::Sender<()>) -> GenerationEnd {
+    pub(super) async fn stop(
+        mut self,
+        grace: Duration,
+        done: oneshot::Sender<()>,
+    ) -> GenerationEnd {
         self.tell_nodes(|| ToNode::HostStopping { grace_ms: milliseconds(grace) });
         self.wind_down(grace + FAREWELL).await;
         stop_keeper(&self.context.keeper, &mut self.inputs.events, grace).await;
@@ -40,7 +48,8 @@ impl Host {
         GenerationEnd::ShutDown
     }
 
-    /// Reports the attempts of a keeper that has died. Otherwise the leader would take the next boot id for a restart of the machine.
+    /// Reports the attempts of a keeper that has died. Otherwise the leader would take the next
+    /// boot id for a restart of the machine.
     pub(super) async fn on_keeper_lost(mut self) -> GenerationEnd {
         // A new keeper answers only after it has killed the processes of the dead one.
         if let Ok(keeper) = client::connect(&self.config.keeper()).await
@@ -83,14 +92,17 @@ impl Host {
     }
 }
 
-/// Handles a stop request that arrives while connecting to the keeper: finishes connecting, then stops the keeper.
+/// Handles a stop request that arrives while connecting to the keeper: finishes connecting, then
+/// stops the keeper.
 pub(super) async fn given_up(
     control: Option<Control>,
     keeper: impl Future<Output = Result<KeeperConnection, client::Error>>,
 ) -> GenerationEnd {
     let Some(Control::Stop { grace, done }) = control else { return GenerationEnd::Dropped };
     match keeper.await {
-        Ok(KeeperConnection { link, mut events, .. }) => stop_keeper(&link, &mut events, grace).await,
+        Ok(KeeperConnection { link, mut events, .. }) => {
+            stop_keeper(&link, &mut events, grace).await
+        }
         Err(error) => tracing::debug!(%error, "found no task supervisor (keeper) to stop"),
     }
     let _ = done.send(());
@@ -98,13 +110,19 @@ pub(super) async fn given_up(
 }
 
 /// Stops the keeper and all processes that it still runs, and waits for it to exit.
-pub(super) async fn stop_keeper(link: &KeeperLink, events: &mut mpsc::Receiver<Vec<Event>>, grace: Duration) {
+pub(super) async fn stop_keeper(
+    link: &KeeperLink,
+    events: &mut mpsc::Receiver<Vec<Event>>,
+    grace: Duration,
+) {
     // The keeper may have exited already.
     let _ = link.send(Request::Shutdown { grace_ms: milliseconds(grace) });
 
     let gone = async { while events.recv().await.is_some() {} };
     if tokio::time::timeout(grace + FAREWELL, gone).await.is_err() {
-        tracing::error!("the task supervisor (keeper) did not exit in time; tasks may still be running");
+        tracing::error!(
+            "the task supervisor (keeper) did not exit in time; tasks may still be running"
+        );
     }
 }
 

@@ -1,7 +1,8 @@
 //! Replaces the keeper of an earlier release once it has nothing left to keep.
 //!
-//! The new keeper inherits the boot id, because no process was lost. So the leader sees only a reconnection: no start task runs again, and
-//! a task that was on its way to the host is sent again.
+//! The new keeper inherits the boot id, because no process was lost. So the leader sees only a
+//! reconnection: no start task runs again, and a task that was on its way to the host is sent
+//! again.
 
 use super::stopping::stop_keeper;
 use crate::keeper::client::{self, Error, KeeperConfig, KeeperConnection};
@@ -9,7 +10,8 @@ use crate::keeper::has_children;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The interval between looks at an old keeper. It also lets the details of the last attempts reach the leader.
+/// The interval between looks at an old keeper. It also lets the details of the last attempts reach
+/// the leader.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -63,7 +65,8 @@ impl OldKeeper {
     }
 }
 
-/// Whether a keeper has no process left. Its listing omits the services that a start task has left running.
+/// Whether a keeper has no process left. Its listing omits the services that a start task has left
+/// running.
 pub async fn is_childless(keeper: u32) -> bool {
     tokio::task::spawn_blocking(move || !has_children(keeper)).await.unwrap_or(false)
 }

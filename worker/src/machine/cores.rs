@@ -1,4 +1,5 @@
-//! Chooses the cores of a task: on one socket if they fit there, and with the hyper-threads of a physical core together.
+//! Chooses the cores of a task: on one socket if they fit there, and with the hyper-threads of a
+//! physical core together.
 //!
 //! Lote's "core" is a logical CPU as the kernel numbers it, that is, a hyper-thread.
 
@@ -18,9 +19,11 @@ pub(super) struct Cores {
 impl Cores {
     pub fn here() -> Cores {
         let read = |core: u32, name: &str| {
-            std::fs::read_to_string(format!("/sys/devices/system/cpu/cpu{core}/topology/{name}")).ok()
+            std::fs::read_to_string(format!("/sys/devices/system/cpu/cpu{core}/topology/{name}"))
+                .ok()
         };
-        // Ids of physical cores repeat on some processors, so a physical core is named by its first thread.
+        // Ids of physical cores repeat on some processors, so a physical core is named by its first
+        // thread.
         let first = |text: String| text.split([',', '-', '\n']).next()?.parse().ok();
         let place = |core| {
             let socket = read(core, "physical_package_id").and_then(first).unwrap_or(0);
@@ -58,7 +61,8 @@ impl Cores {
         }
     }
 
-    /// The cores that no task has reserved. Empty stands for all, so tasks still run while every core is reserved.
+    /// The cores that no task has reserved. Empty stands for all, so tasks still run while every
+    /// core is reserved.
     pub fn shared(&self) -> Vec<u32> {
         let free: Vec<u32> =
             self.all.iter().filter(|(_, (_, uses))| *uses == 0).map(|(core, _)| *core).collect();
@@ -70,7 +74,8 @@ impl Cores {
 mod tests {
     use super::*;
 
-    /// Two sockets of four physical cores. Even cores are on the first socket, and 8 to 15 are the siblings of 0 to 7.
+    /// Two sockets of four physical cores. Even cores are on the first socket, and 8 to 15 are the
+    /// siblings of 0 to 7.
     fn taken(counts: &[u32]) -> (Vec<Vec<u32>>, Cores) {
         let all = (0..16).map(|core| (core, ((i64::from(core % 2), i64::from(core % 8)), 0)));
         let mut cores = Cores { all: all.collect() };

@@ -45,7 +45,8 @@ pub struct Reading {
     pub has_foreign_process: bool,
 }
 
-/// Looks at the GPUs of one maker, NVIDIA first. `stated` is how many GPUs the operator says there are.
+/// Looks at the GPUs of one maker, NVIDIA first. `stated` is how many GPUs the operator says there
+/// are.
 pub(super) fn look(stated: u32) -> GpuLook {
     let of_nvidia = nvidia::look(stated);
     if !of_nvidia.cards.is_empty() {
@@ -63,12 +64,14 @@ pub(super) fn loaded_modules() -> [bool; 2] {
     [nvidia::CARDS, amd::NODES].map(|folder| Path::new("/").join(folder).exists())
 }
 
-/// The groups of those files that only their group may use. Root's group is left out, because it opens much else.
+/// The groups of those files that only their group may use. Root's group is left out, because it
+/// opens much else.
 fn needed_groups(files: &[impl AsRef<Path>]) -> Vec<u32> {
     let group = |file| {
         let found = stat(AsRef::<Path>::as_ref(file)).ok()?;
         let mode = Mode::from_raw_mode(found.st_mode);
-        (mode.contains(Mode::WGRP) && !mode.contains(Mode::WOTH) && found.st_gid != 0).then_some(found.st_gid)
+        (mode.contains(Mode::WGRP) && !mode.contains(Mode::WOTH) && found.st_gid != 0)
+            .then_some(found.st_gid)
     };
     files.iter().filter_map(group).collect()
 }

@@ -1,4 +1,5 @@
-//! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller passes in the driver's readings.
+//! Allocates GPUs to tasks, names them inside each task, and detects their faults. The caller
+//! passes in the driver's readings.
 
 use super::Holder;
 use super::driver::{Card, GpuLook, Reading, amd};
@@ -13,7 +14,8 @@ pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 pub const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 /// Ray refuses [`AMD_GPUS`] without this variable.
 const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
-/// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By default CUDA puts the fastest first.
+/// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By
+/// default CUDA puts the fastest first.
 const ORDER_OF_GPUS: &str = "CUDA_DEVICE_ORDER";
 const BY_PLACE: &str = "PCI_BUS_ID";
 const IDLE_AFTER_MS: u64 = 3_600_000;
@@ -24,7 +26,8 @@ const READING_VALID_MS: u64 = 30_000;
 #[derive(Debug, Default)]
 struct Gpu {
     name: String,
-    /// The physical card; `None` for a partition of a GPU, and for a GPU that is known only from `--gpus`.
+    /// The physical card; `None` for a partition of a GPU, and for a GPU that is known only from
+    /// `--gpus`.
     card: Option<Card>,
     /// The tasks that hold the GPU: briefly two, if a task starts while its predecessor ends.
     holders: Vec<Holder>,
@@ -119,9 +122,13 @@ impl Gpus {
             return None;
         }
         self.fault.clone().or_else(|| {
-            let divided = self.offered.iter().find(|gpu| gpu.card.as_ref().is_some_and(|card| card.is_partitioned))?;
+            let divided = self
+                .offered
+                .iter()
+                .find(|gpu| gpu.card.as_ref().is_some_and(|card| card.is_partitioned))?;
             let message = format!(
-                "GPU {} is divided with MIG, and a task that holds it uses only one part; list the parts' UUIDs in the worker's {VISIBLE_GPUS}",
+                "GPU {} is divided with MIG, and a task that holds it uses only one part; list \
+                 the parts' UUIDs in the worker's {VISIBLE_GPUS}",
                 divided.name
             );
             Some(MachineFault::warning(FaultSubject::Gpus, &message))
@@ -133,9 +140,9 @@ impl Gpus {
         let variable = if self.is_amd { AMD_GPUS } else { VISIBLE_GPUS };
         let named = self.offered.len();
         match self.choice.count {
-            Some(count) if count as usize > named => {
-                Err(format!("--gpus {count}: {variable} names only {named}; unset it, or offer fewer"))
-            }
+            Some(count) if count as usize > named => Err(format!(
+                "--gpus {count}: {variable} names only {named}; unset it, or offer fewer"
+            )),
             _ => Ok(()),
         }
     }
@@ -198,16 +205,23 @@ impl Gpus {
         }
     }
 
-    /// Returns the variables that select these GPUs. `is_renumbered`: the task can open no other GPUs, so the driver numbers them from 0.
+    /// Returns the variables that select these GPUs. `is_renumbered`: the task can open no other
+    /// GPUs, so the driver numbers them from 0.
     pub fn variables(&self, names: &[String], is_renumbered: bool) -> Vec<(&'static str, String)> {
         if self.offered.is_empty() && self.cards.is_empty() {
             return Vec::new();
         }
         let from_zero = numbers(names.len()).join(",");
-        let list = if is_renumbered { from_zero.clone() } else { self.driver_names(names).join(",") };
+        let list =
+            if is_renumbered { from_zero.clone() } else { self.driver_names(names).join(",") };
         if self.is_amd {
-            // HIP reads the other two variables as indices into the GPUs that AMD's variable selects.
-            return vec![(AMD_GPUS, list), (HIP_GPUS, from_zero.clone()), (VISIBLE_GPUS, from_zero)];
+            // HIP reads the other two variables as indices into the GPUs that AMD's variable
+            // selects.
+            return vec![
+                (AMD_GPUS, list),
+                (HIP_GPUS, from_zero.clone()),
+                (VISIBLE_GPUS, from_zero),
+            ];
         }
         let order = std::env::var(ORDER_OF_GPUS).unwrap_or_else(|_| BY_PLACE.to_owned());
         vec![(VISIBLE_GPUS, list), (ORDER_OF_GPUS, order)]
@@ -215,13 +229,18 @@ impl Gpus {
 
     /// The driver's names for these GPUs. They differ from the worker's names once a card is gone.
     fn driver_names(&self, names: &[String]) -> Vec<String> {
-        let renumbered = |name: &str| Some(self.cards.get(name.parse::<usize>().ok()?)?.index.to_string());
+        let renumbered =
+            |name: &str| Some(self.cards.get(name.parse::<usize>().ok()?)?.index.to_string());
         names.iter().map(|name| renumbered(name).unwrap_or_else(|| name.clone())).collect()
     }
 
     /// The Unix groups that a process needs to open the offered GPUs.
     pub fn groups(&self) -> BTreeSet<u32> {
-        self.offered.iter().flat_map(|gpu| &gpu.card).flat_map(|card| card.groups.iter().copied()).collect()
+        self.offered
+            .iter()
+            .flat_map(|gpu| &gpu.card)
+            .flat_map(|card| card.groups.iter().copied())
+            .collect()
     }
 
     /// The UUIDs of these GPUs, if the driver has named all of them.
@@ -232,13 +251,15 @@ impl Gpus {
             .collect()
     }
 
-    /// Whether the device of every GPU is known, so that a device filter cannot block a task's own GPU.
+    /// Whether the device of every GPU is known, so that a device filter cannot block a task's own
+    /// GPU.
     pub fn can_be_filtered(&self) -> bool {
         !self.cards.is_empty() && self.working().all(|gpu| gpu.device().is_some())
     }
 
     pub fn devices_other_than(&self, names: &[String]) -> Option<Vec<(u32, u32)>> {
-        let is_other = |device: &(u32, u32)| self.named(names).all(|gpu| gpu.device() != Some(*device));
+        let is_other =
+            |device: &(u32, u32)| self.named(names).all(|gpu| gpu.device() != Some(*device));
         self.can_be_filtered()
             .then(|| self.cards.iter().filter_map(|card| card.device).filter(is_other).collect())
     }
@@ -249,13 +270,22 @@ impl Gpus {
             return Vec::new();
         }
         let numbers = self.named(names).filter_map(Gpu::device).map(|(_, number)| number);
-        amd::device_files(Path::new("/"), numbers).iter().map(|file| file.display().to_string()).collect()
+        amd::device_files(Path::new("/"), numbers)
+            .iter()
+            .map(|file| file.display().to_string())
+            .collect()
     }
 
     pub fn use_of(&self, holder: Holder) -> Vec<GpuUse> {
         let used = |gpu: &Gpu| {
             let Reading { load_percent, used_mib, all_mib, .. } = gpu.reading;
-            GpuUse { name: gpu.name.clone(), load_percent, used_mib, all_mib, idle_ms: gpu.idle_ms() }
+            GpuUse {
+                name: gpu.name.clone(),
+                load_percent,
+                used_mib,
+                all_mib,
+                idle_ms: gpu.idle_ms(),
+            }
         };
         self.held_by(holder).map(used).collect()
     }
@@ -263,25 +293,29 @@ impl Gpus {
     /// How long a task has used none of its GPUs; 0 if the load of one is unknown.
     pub(super) fn unused_ms(&self, holder: Holder, now_ms: u64) -> u64 {
         let unused_ms = |gpu: &Gpu| {
-            let is_idle =
-                gpu.reading.load_percent == Some(0) && now_ms.saturating_sub(gpu.read_ms) < READING_VALID_MS;
+            let is_idle = gpu.reading.load_percent == Some(0)
+                && now_ms.saturating_sub(gpu.read_ms) < READING_VALID_MS;
             if is_idle { now_ms.saturating_sub(gpu.busy_ms) } else { 0 }
         };
         self.held_by(holder).map(unused_ms).min().unwrap_or(0)
     }
 
     pub fn mean_load_of(&self, holder: Holder) -> Option<u64> {
-        let (sum, count) =
-            self.held_by(holder).fold((0, 0), |(sum, count), gpu| (sum + gpu.loads.0, count + gpu.loads.1));
+        let (sum, count) = self
+            .held_by(holder)
+            .fold((0, 0), |(sum, count), gpu| (sum + gpu.loads.0, count + gpu.loads.1));
         sum.checked_div(count)
     }
 
-    /// Returns the GPUs' problems. Reports idle GPUs only for this worker's nodes, because several workers can share a machine.
+    /// Returns the GPUs' problems. Reports idle GPUs only for this worker's nodes, because several
+    /// workers can share a machine.
     pub fn troubles(&self, is_own: impl Fn(NodeKey) -> bool) -> Vec<(String, GpuTrouble)> {
         let trouble = |gpu: &Gpu| match gpu.holders.last() {
             _ if gpu.reading.is_lost => Some(GpuTrouble::Lost),
             _ if gpu.reading.has_foreign_process => Some(GpuTrouble::Foreign),
-            Some((node, task)) if is_own(*node) && gpu.idle_ms().is_some() => Some(GpuTrouble::Idle(*task)),
+            Some((node, task)) if is_own(*node) && gpu.idle_ms().is_some() => {
+                Some(GpuTrouble::Idle(*task))
+            }
             _ => None,
         };
         self.offered.iter().filter_map(|gpu| Some((gpu.name.clone(), trouble(gpu)?))).collect()
@@ -303,13 +337,17 @@ mod tests {
     fn look_at(cards: &[u32]) -> GpuLook {
         let card = |(index, number): (u32, &u32)| {
             let uuid = Some(format!("GPU-{number}abc"));
-            (Card { index, uuid, device: Some((195, 2 - number)), ..Card::default() }, Reading::default())
+            (
+                Card { index, uuid, device: Some((195, 2 - number)), ..Card::default() },
+                Reading::default(),
+            )
         };
         GpuLook { cards: (0..).zip(cards).map(card).collect(), ..GpuLook::default() }
     }
 
     fn three(is_amd: bool, named: Option<&str>) -> Gpus {
-        let mut gpus = Gpus::new(GpuChoice { of_nvidia: named.map(str::to_owned), ..GpuChoice::default() });
+        let mut gpus =
+            Gpus::new(GpuChoice { of_nvidia: named.map(str::to_owned), ..GpuChoice::default() });
         gpus.update(GpuLook { is_amd, ..look_at(&[0, 1, 2]) }, 0);
         gpus
     }
@@ -344,7 +382,10 @@ mod tests {
     #[test]
     fn a_filter_also_refuses_the_gpus_that_the_worker_does_not_offer() {
         let own = ["GPU-2a".to_owned()];
-        assert_eq!(three(false, Some("1,GPU-2a")).devices_other_than(&own), Some(vec![(195, 2), (195, 1)]));
+        assert_eq!(
+            three(false, Some("1,GPU-2a")).devices_other_than(&own),
+            Some(vec![(195, 2), (195, 1)])
+        );
         assert_eq!(three(false, Some("MIG-a,GPU-2a")).devices_other_than(&own), None);
     }
 
@@ -354,7 +395,10 @@ mod tests {
             let all = three(is_amd, None).variables(&["2".to_owned()], is_renumbered);
             all.into_iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
         };
-        assert_eq!(values(false, false), ["CUDA_VISIBLE_DEVICES=2", "CUDA_DEVICE_ORDER=PCI_BUS_ID"]);
+        assert_eq!(
+            values(false, false),
+            ["CUDA_VISIBLE_DEVICES=2", "CUDA_DEVICE_ORDER=PCI_BUS_ID"]
+        );
         assert_eq!(values(false, true)[0], "CUDA_VISIBLE_DEVICES=0");
         assert_eq!(
             values(true, false),
@@ -382,8 +426,10 @@ mod tests {
         for (minute, load, is_idle) in
             [(59, 0, false), (60, 0, true), (61, 100, false), (120, 0, false), (121, 0, true)]
         {
-            gpus.offered[0].note(Reading { load_percent: Some(load), ..Reading::default() }, minute * 60_000);
-            let expected = Vec::from_iter(is_idle.then(|| ("0".to_owned(), GpuTrouble::Idle(HOLDER.1))));
+            gpus.offered[0]
+                .note(Reading { load_percent: Some(load), ..Reading::default() }, minute * 60_000);
+            let expected =
+                Vec::from_iter(is_idle.then(|| ("0".to_owned(), GpuTrouble::Idle(HOLDER.1))));
             assert_eq!(gpus.troubles(|_| true), expected, "{minute}");
         }
         assert_eq!(gpus.mean_load_of(HOLDER), Some(20));

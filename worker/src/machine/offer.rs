@@ -1,4 +1,5 @@
-//! Decides which of the machine's GPUs a worker offers, and under which names. A GPU keeps its name while drivers and cards come and go.
+//! Decides which of the machine's GPUs a worker offers, and under which names. A GPU keeps its name
+//! while drivers and cards come and go.
 
 use super::driver::{Card, Reading};
 use super::gpus::{AMD_GPUS, VISIBLE_GPUS};
@@ -15,7 +16,11 @@ pub(super) struct GpuChoice {
 
 impl GpuChoice {
     pub fn of_worker(count: Option<u32>) -> GpuChoice {
-        GpuChoice { count, of_nvidia: std::env::var(VISIBLE_GPUS).ok(), of_amd: std::env::var(AMD_GPUS).ok() }
+        GpuChoice {
+            count,
+            of_nvidia: std::env::var(VISIBLE_GPUS).ok(),
+            of_amd: std::env::var(AMD_GPUS).ok(),
+        }
     }
 
     fn list(&self, is_amd: bool) -> Option<Vec<String>> {
@@ -26,7 +31,8 @@ impl GpuChoice {
         self.count == Some(0) || self.list(is_amd).is_some_and(|names| names.is_empty())
     }
 
-    /// The names of the offered GPUs. Built-in graphics is offered only if the operator's list or count includes it.
+    /// The names of the offered GPUs. Built-in graphics is offered only if the operator's list or
+    /// count includes it.
     pub fn names(&self, cards: &[Card], is_amd: bool) -> Vec<String> {
         let count = self.count.map(|count| count as usize);
         if let Some(mut names) = self.list(is_amd) {
@@ -48,12 +54,14 @@ impl GpuChoice {
 pub(super) fn place_of(name: &str, cards: &[Card]) -> Option<usize> {
     match name.parse() {
         Ok(place) => (place < cards.len()).then_some(place),
-        Err(_) => cards.iter().position(|card| card.uuid.as_ref().is_some_and(|uuid| uuid.starts_with(name))),
+        Err(_) => cards
+            .iter()
+            .position(|card| card.uuid.as_ref().is_some_and(|uuid| uuid.starts_with(name))),
     }
 }
 
-/// Adds the cards of a look to the known ones, and returns a reading for each known card. Cards keep their places, although the driver
-/// renumbers them when one is gone.
+/// Adds the cards of a look to the known ones, and returns a reading for each known card. Cards
+/// keep their places, although the driver renumbers them when one is gone.
 pub(super) fn merge(known: &mut Vec<Card>, seen: Vec<(Card, Reading)>) -> Vec<Reading> {
     let is_nameless = |card: &Card| card.uuid.is_none() && card.device.is_none();
     let is_same = |one: &Card, other: &Card| match (&one.uuid, &other.uuid) {
@@ -64,7 +72,8 @@ pub(super) fn merge(known: &mut Vec<Card>, seen: Vec<(Card, Reading)>) -> Vec<Re
     let mut readings = vec![Reading { is_lost: true, ..Reading::default() }; known.len()];
     for (card, reading) in seen {
         // A card that the driver cannot reach has only its number.
-        let has_its_number = |old: &Card| old.index == card.index && (is_nameless(old) || is_nameless(&card));
+        let has_its_number =
+            |old: &Card| old.index == card.index && (is_nameless(old) || is_nameless(&card));
         let place = known.iter().position(|old| is_same(old, &card));
         match place.or_else(|| known.iter().position(has_its_number)) {
             Some(_) if reading.is_lost => {}
@@ -85,9 +94,11 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Parses the list as CUDA does, stopping at the first invalid name. So `-1` and `NoDevFiles` hide all GPUs.
+/// Parses the list as CUDA does, stopping at the first invalid name. So `-1` and `NoDevFiles` hide
+/// all GPUs.
 fn visible(named: &str) -> Vec<String> {
-    let is_gpu = |name: &&str| is_number(name) || ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind));
+    let is_gpu =
+        |name: &&str| is_number(name) || ["GPU-", "MIG-"].iter().any(|kind| name.starts_with(kind));
     named.split(',').map(str::trim).take_while(is_gpu).map(str::to_owned).collect()
 }
 
@@ -108,7 +119,8 @@ mod tests {
     #[test]
     fn built_in_graphics_is_offered_last() {
         let cards = [true, false].map(|is_built_in| Card { is_built_in, ..Card::default() });
-        let names = |count| GpuChoice { count, ..GpuChoice::default() }.names(&cards, true).join(",");
+        let names =
+            |count| GpuChoice { count, ..GpuChoice::default() }.names(&cards, true).join(",");
         assert_eq!([None, Some(1), Some(2), Some(3)].map(names), ["1", "1", "0,1", "0,1,2"]);
     }
 }

@@ -1,7 +1,8 @@
 //! Reads the GPUs in a short-lived child process, again and again. Blocking.
 //!
-//! A process that keeps NVML open never notices an upgrade of the driver, blocks `nvidia-smi --gpu-reset`, and hangs or crashes with the
-//! driver. So the worker itself never loads that library.
+//! A process that keeps NVML open never notices an upgrade of the driver, blocks
+//! `nvidia-smi --gpu-reset`, and hangs or crashes with the driver. So the worker itself never loads
+//! that library.
 
 use super::driver::{self, GpuLook, nvidia};
 use lote_shared::model::{FaultSubject, MachineFault};
@@ -20,15 +21,17 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
-/// A pause is this many times as long as the look before it, so that the GPUs are mostly left alone.
+/// A pause is this many times as long as the look before it, so that the GPUs are mostly left
+/// alone.
 const PAUSE_FACTOR: u32 = 10;
 /// The pause on a machine without GPUs. A kernel module that appears ends it.
 const PAUSE_WITHOUT_GPUS: Duration = Duration::from_secs(60);
 
-/// `lote read-gpus [STATED]` prints a [`GpuLook`]. A worker gives the number of GPUs that its operator has stated, and only then the
-/// command also prepares the GPUs for tasks.
+/// `lote read-gpus [STATED]` prints a [`GpuLook`]. A worker gives the number of GPUs that its
+/// operator has stated, and only then the command also prepares the GPUs for tasks.
 pub fn serve() -> io::Result<()> {
-    let stated = std::env::args().nth(2).map(|word| word.parse()).transpose().map_err(io::Error::other)?;
+    let stated =
+        std::env::args().nth(2).map(|word| word.parse()).transpose().map_err(io::Error::other)?;
 
     let mut look = driver::look(stated.unwrap_or(0));
     let is_usable = !look.is_amd && !look.fault.as_ref().is_some_and(|fault| fault.is_fatal);
@@ -72,15 +75,17 @@ pub(super) fn watch(stated: u32, mut note: impl FnMut(GpuLook) -> bool) {
 
 /// The look that stands for a child's missing answer.
 pub(super) fn failed_look(error: &io::Error) -> GpuLook {
-    let message =
-        format!("no GPU is handed out, because the driver cannot be read ({error}); see `dmesg` there");
+    let message = format!(
+        "no GPU is handed out, because the driver cannot be read ({error}); see `dmesg` there"
+    );
     GpuLook { fault: Some(MachineFault::fatal(FaultSubject::Gpus, &message)), ..GpuLook::default() }
 }
 
 #[derive(Default)]
 struct GpuReader {
     stated: Option<u32>,
-    /// A child that was killed. It may be stuck in the kernel, where further children would pile up.
+    /// A child that was killed. It may be stuck in the kernel, where further children would pile
+    /// up.
     hanging: Option<Child>,
 }
 

@@ -1,14 +1,16 @@
-//! The actor that runs one node: carries out the effects of [`NodeMachine`], and is the parent of the node's attempts.
+//! The actor that runs one node: carries out the effects of [`NodeMachine`], and is the parent of
+//! the node's attempts.
 //!
-//! Every step runs under `catch_unwind`. After a panic the host drops all its actors and rebuilds them from the disk and the keeper. Running task processes are not affected.
+//! Every step runs under `catch_unwind`. After a panic the host drops all its actors and rebuilds
+//! them from the disk and the keeper. Running task processes are not affected.
 
 use super::journal::NodeJournal;
 use super::log::NodeLog;
 use super::machine::{Effect, NodeMachine, Now, Work};
 use super::retention::DirectoryName;
 use crate::attempt::actor::{
-    AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, ConfirmIdle, Done, Progress,
-    key, unnameable,
+    AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, ConfirmIdle, Done,
+    Progress, key, unnameable,
 };
 use crate::attempt::directories;
 use crate::attempt::machine::{Input, ProcessEnd};
@@ -21,8 +23,8 @@ use crate::removal::remove_tree;
 use crate::room::Disk;
 use crate::users::{TaskUsers, group_of, rights};
 use actix::{
-    Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, SpawnHandle,
-    WrapFuture,
+    Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
+    SpawnHandle, WrapFuture,
 };
 use lote_shared::model::{AttemptOutcome, AttemptRef, NodeError, NodeKey, Others, Usage};
 use lote_shared::protocol::host::{KillReason, LeaderMessage, NodeGrant};
@@ -84,7 +86,8 @@ pub enum ToNode {
     },
 }
 
-/// Asks for the attempts that the node holds, which the host lists in its `Hello` message to the leader.
+/// Asks for the attempts that the node holds, which the host lists in its `Hello` message to the
+/// leader.
 #[derive(Debug, Message)]
 #[rtype(result = "Vec<AttemptRef>")]
 pub struct Inventory;
@@ -159,7 +162,11 @@ impl NodeActor {
         self.context.grant.node
     }
 
-    fn step(&mut self, ctx: &mut Context<Self>, step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>) {
+    fn step(
+        &mut self,
+        ctx: &mut Context<Self>,
+        step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>,
+    ) {
         let now = self.host.clock.now();
         let stepped = guarded(|| {
             let effects = step(&mut self.machine, now);
@@ -185,9 +192,8 @@ impl NodeActor {
                 }
                 Effect::Start(work) => self.start_task(work, ctx),
                 Effect::RunStartTask { run } => self.run_start_task(run, ctx),
-                Effect::EndStartTask { grace_ms } => {
-                    self.end_start_task(grace_ms.or(self.stop_grace_ms).unwrap_or(self.host.grace_ms))
-                }
+                Effect::EndStartTask { grace_ms } => self
+                    .end_start_task(grace_ms.or(self.stop_grace_ms).unwrap_or(self.host.grace_ms)),
                 Effect::Regrant(grant) => self.set_grant(*grant),
                 Effect::Kill { attempt, reason } => self.feed(attempt, Input::Kill(reason)),
                 Effect::ConfirmIdle { attempt, question } => {
@@ -195,12 +201,15 @@ impl NodeActor {
                         signal(actor, ConfirmIdle(question));
                     }
                 }
-                Effect::LastTry { attempt, last_try } => self.feed(attempt, Input::LastTry(last_try)),
+                Effect::LastTry { attempt, last_try } => {
+                    self.feed(attempt, Input::LastTry(last_try))
+                }
                 Effect::WallClock { attempt, wall_clock_ms } => {
                     self.feed(attempt, Input::WallClock { wall_clock_ms });
                 }
                 Effect::HostStopping { attempt } => {
-                    let stopping = self.stop_grace_ms.map(|grace_ms| Input::HostStopping { grace_ms });
+                    let stopping =
+                        self.stop_grace_ms.map(|grace_ms| Input::HostStopping { grace_ms });
                     self.feed(attempt, stopping.unwrap_or(Input::ShutDown));
                 }
                 Effect::Forget(attempts) => {
@@ -257,7 +266,13 @@ impl NodeActor {
             None => {
                 let name = AttemptName::Task(attempt);
                 let outcome = unnameable();
-                ctx.notify(Done { result: None, name, outcome, survivors: 0, said: Some(String::new()) });
+                ctx.notify(Done {
+                    result: None,
+                    name,
+                    outcome,
+                    survivors: 0,
+                    said: Some(String::new()),
+                });
             }
         }
     }
@@ -286,7 +301,8 @@ impl NodeActor {
     fn make_directories(&mut self, ctx: &mut Context<Self>) {
         let root = self.context.layout.root.clone();
         let adopted = std::mem::take(&mut self.adopted);
-        let group = (self.host.task_users != TaskUsers::Worker).then(|| group_of(&self.context.grant));
+        let group =
+            (self.host.task_users != TaskUsers::Worker).then(|| group_of(&self.context.grant));
         let has_people = self.host.task_users == TaskUsers::People;
         let work = tokio::task::spawn_blocking(move || make(&root, group, has_people));
         let work = async move { work.await.unwrap_or_else(|fault| Err(io::Error::other(fault))) };
@@ -297,7 +313,12 @@ impl NodeActor {
                 let packs = Arc::clone(&actor.packs);
                 actor.roots.insert(
                     actor.node(),
-                    Served { root, packs, log: actor.log.clone(), keeper: actor.host.keeper.clone() },
+                    Served {
+                        root,
+                        packs,
+                        log: actor.log.clone(),
+                        keeper: actor.host.keeper.clone(),
+                    },
                 );
             }
             let result = result.map_err(|error| NodeError {
@@ -305,7 +326,8 @@ impl NodeActor {
                 message: format!("the node's directories cannot be made: {error}"),
                 details: vec![("Path".into(), actor.context.layout.root.display().to_string())],
             });
-            // The node serves its files from now on, but starts nothing before the first health check.
+            // The node serves its files from now on, but starts nothing before the first health
+            // check.
             let hooks = Arc::clone(&actor.host.hooks);
             let checked = async move { hooks.started().await };
             ctx.spawn(checked.into_actor(actor).map(|(), actor, ctx| {
@@ -319,7 +341,8 @@ impl NodeActor {
             let parent = AttemptRecipients::of(&ctx.address());
             let host = Arc::clone(&self.host);
             let context = Arc::clone(&self.context);
-            let Some(actor) = AttemptActor::adopt(host, context, subject.clone(), started, parent) else {
+            let Some(actor) = AttemptActor::adopt(host, context, subject.clone(), started, parent)
+            else {
                 continue;
             };
             let actor = actor.start();
@@ -336,8 +359,9 @@ impl NodeActor {
         }
     }
 
-    /// Removes task directories in the background. They are moved aside first, because a task of the same name may start at once. Anything
-    /// that cannot be removed stays until the node is wiped.
+    /// Removes task directories in the background. They are moved aside first, because a task of
+    /// the same name may start at once. Anything that cannot be removed stays until the node is
+    /// wiped.
     fn remove_directories(&self, places: Vec<DirectoryName>) {
         let root = &self.context.layout.root;
         let aside = removed(root);
@@ -364,7 +388,8 @@ impl NodeActor {
     }
 
     fn pack(&self, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr>) {
-        // Do not archive (pack) task directories on a temporary cluster, because the logs are later copied out of them.
+        // Do not archive (pack) task directories on a temporary cluster, because the logs are later
+        // copied out of them.
         if self.host.kept_logs.is_some() {
             return;
         }
@@ -416,12 +441,13 @@ impl NodeActor {
             }
         };
         ctx.spawn(
-            work.into_actor(self).map(|(), actor, ctx| actor.step(ctx, |machine, _| machine.on_wiped())),
+            work.into_actor(self)
+                .map(|(), actor, ctx| actor.step(ctx, |machine, _| machine.on_wiped())),
         );
     }
 
-    /// Checks the free space on the node's disk. One task can fill the disk between two periodic checks, so this also runs before any step
-    /// that may start another task.
+    /// Checks the free space on the node's disk. One task can fill the disk between two periodic
+    /// checks, so this also runs before any step that may start another task.
     fn look_at_disk(&mut self, ctx: &mut Context<Self>) {
         // A disk that cannot be measured does not count as full.
         if let Ok(disk) = Disk::of(&self.context.layout.root, self.host.reserved_disk_bytes) {
@@ -429,7 +455,8 @@ impl NodeActor {
         }
     }
 
-    /// Sets the node's single timer. An earlier timer is kept: firing early costs less than resetting it for every task.
+    /// Sets the node's single timer. An earlier timer is kept: firing early costs less than
+    /// resetting it for every task.
     fn arm(&mut self, ctx: &mut Context<Self>) {
         let now = self.host.clock.now();
         let at = self.machine.next_time_ms(now).unwrap_or(u64::MAX).min(now.ms + TICK_MAX_MS);
@@ -450,7 +477,8 @@ impl NodeActor {
 
     fn on_grant(&mut self, grant: NodeGrant) {
         let awaited = self.machine.awaits_grant();
-        let start_task = if awaited { grant.start_task } else { self.context.grant.start_task.clone() };
+        let start_task =
+            if awaited { grant.start_task } else { self.context.grant.start_task.clone() };
         let kept = NodeGrant { start_task, ..grant };
         if kept != self.context.grant || awaited {
             self.set_grant(kept);
@@ -467,7 +495,8 @@ impl NodeActor {
     }
 }
 
-/// Creates the node's directories. `group` is the group of the task users, unless tasks run as the worker's user.
+/// Creates the node's directories. `group` is the group of the task users, unless tasks run as the
+/// worker's user.
 fn make(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
     // Delete the directories that an earlier worker set aside for removal.
     let _ = remove_tree(&removed(root));
@@ -477,7 +506,8 @@ fn make(root: &Path, group: Option<u32>, has_people: bool) -> io::Result<()> {
     group.map_or(Ok(()), |group| rights::open_node(root, group, has_people))
 }
 
-/// Stops packing task directories, because a restarted node would not know that packing is in progress.
+/// Stops packing task directories, because a restarted node would not know that packing is in
+/// progress.
 impl Drop for NodeActor {
     fn drop(&mut self) {
         self.packs.stop_all();
@@ -488,7 +518,8 @@ impl Actor for NodeActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // An attempt's actor stops after its last report and cannot retry, so the mailbox must never be full.
+        // An attempt's actor stops after its last report and cannot retry, so the mailbox must
+        // never be full.
         ctx.set_mailbox_capacity(4_096);
         let first = std::mem::take(&mut self.first);
         self.step(ctx, |_, _| first);
@@ -509,17 +540,24 @@ impl Handler<ToNode> for NodeActor {
                 }
                 self.step(ctx, |machine, now| machine.on_leader(now, message));
             }
-            ToNode::Acknowledged(attempts) => self.step(ctx, |m, now| m.on_acknowledged(now, &attempts)),
+            ToNode::Acknowledged(attempts) => {
+                self.step(ctx, |m, now| m.on_acknowledged(now, &attempts))
+            }
             ToNode::Session { keep, restarted } => {
                 self.step(ctx, |m, now| m.on_session(now, &keep, restarted));
             }
-            ToNode::Process { name: AttemptName::Task(attempt), end } => match self.attempts.get(&attempt) {
-                Some(actor) => signal(actor, AttemptInput(Input::Process(end))),
-                // The attempt's actor has crashed, and the leader may already know; discard the exit.
-                None => self.forget(AttemptName::Task(attempt)),
-            },
+            ToNode::Process { name: AttemptName::Task(attempt), end } => {
+                match self.attempts.get(&attempt) {
+                    Some(actor) => signal(actor, AttemptInput(Input::Process(end))),
+                    // The attempt's actor has crashed, and the leader may already know; discard the
+                    // exit.
+                    None => self.forget(AttemptName::Task(attempt)),
+                }
+            }
             ToNode::Process { name: AttemptName::Start(run), end } => match &self.start {
-                Some((current, actor)) if *current == run => signal(actor, AttemptInput(Input::Process(end))),
+                Some((current, actor)) if *current == run => {
+                    signal(actor, AttemptInput(Input::Process(end)))
+                }
                 _ => self.forget(AttemptName::Start(run)),
             },
             ToNode::Used { attempt, usage, peak_mib } => {
@@ -531,7 +569,8 @@ impl Handler<ToNode> for NodeActor {
             ToNode::ShutDown => self.step(ctx, NodeMachine::on_shutdown),
             ToNode::KeeperLost => {
                 self.step(ctx, NodeMachine::on_shutdown);
-                for actor in self.attempts.values().chain(self.start.iter().map(|(_, actor)| actor)) {
+                for actor in self.attempts.values().chain(self.start.iter().map(|(_, actor)| actor))
+                {
                     signal(actor, AttemptInput(Input::Process(ProcessEnd::KeeperLost)));
                 }
             }
@@ -548,9 +587,15 @@ impl Handler<Progress> for NodeActor {
 
     fn handle(&mut self, progress: Progress, ctx: &mut Self::Context) {
         match progress {
-            Progress::Began(attempt, started) => self.step(ctx, |m, now| m.on_began(now, attempt, started)),
-            Progress::Coordinated(attempt) => self.step(ctx, |m, now| m.on_coordinated(now, attempt)),
-            Progress::Contained(attempt, id) => self.step(ctx, |m, now| m.on_contained(now, attempt, id)),
+            Progress::Began(attempt, started) => {
+                self.step(ctx, |m, now| m.on_began(now, attempt, started))
+            }
+            Progress::Coordinated(attempt) => {
+                self.step(ctx, |m, now| m.on_coordinated(now, attempt))
+            }
+            Progress::Contained(attempt, id) => {
+                self.step(ctx, |m, now| m.on_contained(now, attempt, id))
+            }
         }
     }
 }
@@ -568,7 +613,9 @@ impl Handler<Done> for NodeActor {
                     self.step(ctx, |m, now| m.on_last_result(now, attempt, &members));
                 }
                 done.said.into_iter().for_each(|line| self.machine.on_said(attempt, line));
-                self.step(ctx, |m, now| m.on_attempt_ended(now, attempt, done.outcome, done.survivors));
+                self.step(ctx, |m, now| {
+                    m.on_attempt_ended(now, attempt, done.outcome, done.survivors)
+                });
             }
             AttemptName::Start(run) => {
                 self.start = None;

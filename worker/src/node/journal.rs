@@ -1,7 +1,9 @@
-//! A node's journal: an append-only file beside its root, with the state that survives a restart of the worker.
+//! A node's journal: an append-only file beside its root, with the state that survives a restart of
+//! the worker.
 //!
-//! The first record holds the node's configuration from the leader (grant) and the boot id of the host at that time; [`Note`] records
-//! follow. Opening the file compacts it to the records that still apply.
+//! The first record holds the node's configuration from the leader (grant) and the boot id of the
+//! host at that time; [`Note`] records follow. Opening the file compacts it to the records that
+//! still apply.
 
 use super::machine::Note;
 use super::retention::DirectoryName;
@@ -15,12 +17,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "state";
-/// An open journal is also compacted once it exceeds this size and has doubled since the last compaction.
+/// An open journal is also compacted once it exceeds this size and has doubled since the last
+/// compaction.
 const COMPACT_ABOVE_BYTES: u64 = 4 * 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Record {
-    /// The node's configuration from the leader (grant), in the format of the older releases, because the worker may be downgraded.
+    /// The node's configuration from the leader (grant), in the format of the older releases,
+    /// because the worker may be downgraded.
     Node {
         boot: BootId,
         grant: released::NodeGrant,
@@ -28,14 +32,16 @@ enum Record {
     Note(Note),
 }
 
-/// The limit on records buffered while the disk is full. Above it, only the latest record about each subject is kept.
+/// The limit on records buffered while the disk is full. Above it, only the latest record about
+/// each subject is kept.
 const WAITING_MAX: usize = 4_096;
 
 /// A node as read from its journal.
 #[derive(Debug)]
 pub struct SavedNode {
     pub grant: NodeGrant,
-    /// The journal's records. Start task records are included only if the machine has not rebooted since.
+    /// The journal's records. Start task records are included only if the machine has not rebooted
+    /// since.
     pub notes: Vec<Note>,
     pub same_boot: bool,
 }
@@ -44,7 +50,8 @@ pub struct SavedNode {
 pub struct NodeJournal {
     journal: Journal<Record>,
     directory: PathBuf,
-    /// The boot id stored in the file, which identifies the boot during which the latest `NodeGrant` arrived.
+    /// The boot id stored in the file, which identifies the boot during which the latest
+    /// `NodeGrant` arrived.
     boot: BootId,
     this_boot: BootId,
     grant: NodeGrant,
@@ -77,7 +84,8 @@ impl NodeJournal {
             Record::Node { .. } => None,
         }));
         let node_journal = write(directory, written, boot, &grant, notes.clone()).unwrap_or_else(|error| {
-            // On a full disk the node keeps using the old file: without a journal, the node's ended tasks would run again.
+            // On a full disk the node keeps using the old file: without a journal, the node's ended
+            // tasks would run again.
             tracing::warn!(path = %path.display(), %error, "could not rewrite the journal of the node; it keeps the old file");
             let compacted_bytes = journal.length();
             let directory = directory.to_owned();
@@ -89,7 +97,8 @@ impl NodeJournal {
         Ok(Some((node_journal, SavedNode { grant, notes, same_boot })))
     }
 
-    /// Appends records to the journal. Records that cannot be written are buffered and retried on the next call.
+    /// Appends records to the journal. Records that cannot be written are buffered and retried on
+    /// the next call.
     pub fn append(&mut self, notes: Vec<Note>) -> io::Result<()> {
         self.waiting.extend(notes);
         if self.waiting.len() > WAITING_MAX {
@@ -99,14 +108,16 @@ impl NodeJournal {
         self.journal.append(&records)?;
         self.waiting.clear();
         if self.journal.length() > COMPACT_ABOVE_BYTES.max(2 * self.compacted_bytes)
-            && let Some((node_journal, _)) = NodeJournal::open(&self.directory.clone(), self.this_boot)?
+            && let Some((node_journal, _)) =
+                NodeJournal::open(&self.directory.clone(), self.this_boot)?
         {
             *self = node_journal;
         }
         Ok(())
     }
 
-    /// Rewrites the journal if the node's configuration (grant) has changed, or if it is the first grant in this boot.
+    /// Rewrites the journal if the node's configuration (grant) has changed, or if it is the first
+    /// grant in this boot.
     pub fn set_grant(&mut self, grant: &NodeGrant) -> io::Result<()> {
         if *grant != self.grant || self.boot != self.this_boot {
             let (_, records) = Journal::<Record>::open(&self.directory.join(FILE))?;
@@ -121,7 +132,8 @@ impl NodeJournal {
     }
 }
 
-/// Compacts journal records: keeps only the latest one for the start task and for each directory that still exists.
+/// Compacts journal records: keeps only the latest one for the start task and for each directory
+/// that still exists.
 fn condense(notes: impl Iterator<Item = Note>) -> Vec<Note> {
     let mut start = None;
     let mut kept: BTreeMap<DirectoryName, Note> = BTreeMap::new();
@@ -151,13 +163,22 @@ fn write(
     let _ = std::fs::remove_file(&temporary);
     let (mut journal, _) = Journal::open(&temporary)?;
     let first = Record::Node { boot, grant: grant.clone().into() };
-    let records: Vec<Record> = std::iter::once(first).chain(notes.into_iter().map(Record::Note)).collect();
+    let records: Vec<Record> =
+        std::iter::once(first).chain(notes.into_iter().map(Record::Note)).collect();
     journal.append(&records)?;
     std::fs::rename(&temporary, directory.join(FILE))?;
     let compacted_bytes = journal.length();
     let directory = directory.to_owned();
     let grant = grant.clone();
-    Ok(NodeJournal { journal, directory, boot, this_boot, grant, compacted_bytes, waiting: Vec::new() })
+    Ok(NodeJournal {
+        journal,
+        directory,
+        boot,
+        this_boot,
+        grant,
+        compacted_bytes,
+        waiting: Vec::new(),
+    })
 }
 
 #[cfg(test)]
@@ -183,7 +204,8 @@ mod tests {
     }
 
     fn kept(task: u64) -> Note {
-        let place = DirectoryName { job_id: "j".repeat(500).into(), task_id: format!("t{task}").into() };
+        let place =
+            DirectoryName { job_id: "j".repeat(500).into(), task_id: format!("t{task}").into() };
         Note::Kept(place, RetainedDirectory { task: TaskKey(task), expires: None })
     }
 

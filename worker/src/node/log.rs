@@ -29,11 +29,14 @@ impl NodeLog {
         self.add(now, format!("{attempt} has ended: {outcome:?}"));
     }
 
-    /// Adds a message that is sent to the leader to this log, if the message is about the node itself.
+    /// Adds a message that is sent to the leader to this log, if the message is about the node
+    /// itself.
     pub fn tells(&self, now: Timestamp, message: &HostMessage) {
         if let HostMessage::Node { phase, errors, .. } = message {
             self.add(now, format!("the node is {phase:?}"));
-            errors.iter().for_each(|error| self.add(now, format!("{}: {}", error.code, error.message)));
+            errors
+                .iter()
+                .for_each(|error| self.add(now, format!("{}: {}", error.code, error.message)));
         }
     }
 

@@ -6,12 +6,14 @@
 //!                 └─ failed: Unusable
 //! ```
 //!
-//! The state machine owns the queue of prefetched tasks, the attempts that hold slots, the reports that the leader has not yet
-//! acknowledged, the progress of the start task, and the retention of directories. The actor (`node::actor`) gives it messages, results and
-//! the time, and carries out the effects in order.
+//! The state machine owns the queue of prefetched tasks, the attempts that hold slots, the reports
+//! that the leader has not yet acknowledged, the progress of the start task, and the retention of
+//! directories. The actor (`node::actor`) gives it messages, results and the time, and carries out
+//! the effects in order.
 //!
-//! After a restart of the worker, the actor rebuilds the machine from the grant and records in `node::journal`, and passes it the attempts
-//! that the keeper still has. Queued attempts are lost; the leader detects that from the inventory.
+//! After a restart of the worker, the actor rebuilds the machine from the grant and records in
+//! `node::journal`, and passes it the attempts that the keeper still has. Queued attempts are lost;
+//! the leader detects that from the inventory.
 
 mod deferred;
 mod disk;
@@ -32,21 +34,25 @@ use super::start::{StartTaskProgress, Verdict};
 use litemap::LiteMap;
 use lote_shared::model::{AttemptOutcome, AttemptRef, NodeError, StartTaskState, TaskKey};
 use lote_shared::protocol::host::{
-    AttemptEnd, AttemptReport, HostMessage, KillReason, NodeGrant, NodePhase, Part, SharedJobData, TaskChunk,
+    AttemptEnd, AttemptReport, HostMessage, KillReason, NodeGrant, NodePhase, Part, SharedJobData,
+    TaskChunk,
 };
 use setting_out::Missing;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A task that runs longer than this gets its own start report, in the next report message. Shorter tasks report start and end together.
+/// A task that runs longer than this gets its own start report, in the next report message. Shorter
+/// tasks report start and end together.
 const SHORT_TASK_MS: u64 = 50;
 /// How long a start report may wait to share a message with other reports before it is sent alone.
 const START_WAITS_MS: u64 = 200;
 /// How long reports are batched after the last report message.
 const FLUSH_AFTER_MS: u64 = 2;
-/// How long reports are batched while queued tasks keep the slots busy: saving a message is then worth the delay.
+/// How long reports are batched while queued tasks keep the slots busy: saving a message is then
+/// worth the delay.
 const FLUSH_AFTER_BUSY_MS: u64 = 8;
-/// How long reports are batched while more than half of the prefetched tasks are left. Fewer messages save the leader work.
+/// How long reports are batched while more than half of the prefetched tasks are left. Fewer
+/// messages save the leader work.
 const FLUSH_AFTER_STOCKED_MS: u64 = 30;
 /// A batch of reports is sent at once when it reaches this size.
 const FLUSH_AT_COUNT: usize = 256;
@@ -56,7 +62,8 @@ const SWEEP_EVERY_MS: u64 = 10_000;
 const SWEEP_MAX: usize = 256;
 /// The interval for recomputing how many tasks to prefetch while nothing else happens.
 const ASK_AGAIN_MS: u64 = 120;
-/// The maximum number of queued tasks. A node never requests this many, so exceeding it indicates a bug in the leader.
+/// The maximum number of queued tasks. A node never requests this many, so exceeding it indicates a
+/// bug in the leader.
 const QUEUE_MAX: usize = 8_192;
 
 /// An attempt that holds slots.
@@ -100,13 +107,15 @@ pub struct NodeMachine {
     start: Option<StartTaskProgress>,
     start_again_ms: Option<u64>,
     queue: VecDeque<Arc<Work>>,
-    /// The running attempts: at most one per slot, plus job preparation and release tasks. For so few, a sorted list beats a tree.
+    /// The running attempts: at most one per slot, plus job preparation and release tasks. For so
+    /// few, a sorted list beats a tree.
     running: LiteMap<AttemptRef, Running>,
     /// The slots that all running attempts hold together.
     slots_held: u32,
     /// Attempts whose start has not been reported, ordered by the earliest time to report it.
     starts_due: BTreeSet<(u64, AttemptRef)>,
-    /// Recent attempts that were killed before they started; remembered so that a batch of tasks that arrives late does not start them.
+    /// Recent attempts that were killed before they started; remembered so that a batch of tasks
+    /// that arrives late does not start them.
     overtaken: VecDeque<AttemptRef>,
     /// Final reports the leader has not acknowledged.
     unacknowledged: BTreeMap<AttemptRef, AttemptReport>,
@@ -137,8 +146,9 @@ impl NodeMachine {
         (machine, effects)
     }
 
-    /// Restores a node from its journal records after a restart of the worker. A completed start task does not run again. An unfinished one
-    /// is adopted if `start_running` holds its run number, and is otherwise rerun.
+    /// Restores a node from its journal records after a restart of the worker. A completed start
+    /// task does not run again. An unfinished one is adopted if `start_running` holds its run
+    /// number, and is otherwise rerun.
     pub fn resume(
         grant: NodeGrant,
         notes: Vec<Note>,
@@ -219,26 +229,33 @@ impl NodeMachine {
     /// Every attempt the node holds: queued, running, or ended and not acknowledged.
     pub fn inventory(&self) -> Vec<AttemptRef> {
         let queued = self.queue.iter().map(|work| work.launch.attempt);
-        let all: BTreeSet<AttemptRef> =
-            queued.chain(self.running.keys().copied()).chain(self.unacknowledged.keys().copied()).collect();
+        let all: BTreeSet<AttemptRef> = queued
+            .chain(self.running.keys().copied())
+            .chain(self.unacknowledged.keys().copied())
+            .collect();
         all.into_iter().collect()
     }
 
     /// Whether nothing runs and no report waits to be sent or acknowledged.
     pub fn is_quiet(&self) -> bool {
         let start = self.start.as_ref().is_some_and(|start| start.active);
-        self.running.is_empty() && self.unacknowledged.is_empty() && self.pending.is_empty() && !start
+        self.running.is_empty()
+            && self.unacknowledged.is_empty()
+            && self.pending.is_empty()
+            && !start
     }
 
     /// When [`NodeMachine::on_time`] must be called next.
     pub fn next_time_ms(&self, now: Now) -> Option<u64> {
-        let flush = (!self.pending.is_empty() || !self.notes.is_empty()).then(|| self.flush_due_ms());
+        let flush =
+            (!self.pending.is_empty() || !self.notes.is_empty()).then(|| self.flush_due_ms());
         let start = self.starts_due.first().map(|(due, _)| *due + START_WAITS_MS);
         let sweep = self.retention.next_expiry().map(|expiry| {
             let at = now.ms.saturating_add(expiry.since_ms(now.time));
             at.max(self.swept_ms + SWEEP_EVERY_MS)
         });
-        // Recompute how many tasks to prefetch, because the running tasks may turn out longer than earlier ones.
+        // Recompute how many tasks to prefetch, because the running tasks may turn out longer than
+        // earlier ones.
         let prefetching = self.told_slots > u32::from(self.grant.slots) && !self.running.is_empty();
         let ask = prefetching.then_some(self.asked_ms + ASK_AGAIN_MS);
         let used = self.gathered.due_ms();
@@ -248,7 +265,8 @@ impl NodeMachine {
         };
         let reboot = self.reboots.due_ms().filter(|due_ms| *due_ms > now.ms);
         let jobs = self.unpacked.due_ms;
-        let others = [start, sweep, ask, used, jobs, self.start_again_ms, self.inventory_due_ms(), reboot];
+        let others =
+            [start, sweep, ask, used, jobs, self.start_again_ms, self.inventory_due_ms(), reboot];
         others.into_iter().fold(flush, earlier)
     }
 
@@ -284,7 +302,8 @@ impl NodeMachine {
         self.leaving = Leaving::Ending;
         self.queue.clear();
         self.start_again_ms = None;
-        let kill = |attempt: &AttemptRef| Effect::Kill { attempt: *attempt, reason: KillReason::Requeued };
+        let kill =
+            |attempt: &AttemptRef| Effect::Kill { attempt: *attempt, reason: KillReason::Requeued };
         let mut effects: Vec<Effect> = self.running.keys().map(kill).collect();
         if self.start.is_some() {
             effects.push(Effect::EndStartTask { grace_ms: None });
@@ -297,10 +316,16 @@ impl NodeMachine {
         vec![Effect::Tell(HostMessage::NodeGone { node: self.grant.node }), Effect::Gone]
     }
 
-    /// Handles a new or resumed session with a leader. `keep` lists the attempts that the leader still assigns to this host. If the session
-    /// `restarted`, the node resends everything that the leader may have missed. That includes the ends of attempts outside `keep`, because
-    /// the result of a task marked as lost still counts if the task has not restarted.
-    pub fn on_session(&mut self, now: Now, keep: &BTreeSet<AttemptRef>, restarted: bool) -> Vec<Effect> {
+    /// Handles a new or resumed session with a leader. `keep` lists the attempts that the leader
+    /// still assigns to this host. If the session `restarted`, the node resends everything that the
+    /// leader may have missed. That includes the ends of attempts outside `keep`, because the
+    /// result of a task marked as lost still counts if the task has not restarted.
+    pub fn on_session(
+        &mut self,
+        now: Now,
+        keep: &BTreeSet<AttemptRef>,
+        restarted: bool,
+    ) -> Vec<Effect> {
         self.queue.retain(|work| keep.contains(&work.launch.attempt));
         let mut effects = Vec::new();
         for (attempt, running) in self.running.iter_mut() {
@@ -313,15 +338,18 @@ impl NodeMachine {
                 self.starts_due.insert((now.ms, *attempt));
             }
         }
-        let coordinated = self.running.iter().filter(|(_, running)| running.coordinated && !running.fenced);
+        let coordinated =
+            self.running.iter().filter(|(_, running)| running.coordinated && !running.fenced);
         let coordinated: Vec<AttemptRef> = coordinated.map(|(attempt, _)| *attempt).collect();
         if restarted && !coordinated.is_empty() {
             self.tell_coordinated(coordinated, &mut effects);
         }
         if restarted {
             self.begin_inventory(now, &mut effects);
-            let waiting: BTreeSet<AttemptRef> = self.pending.iter().map(|report| report.attempt).collect();
-            let again = self.unacknowledged.values().filter(|report| !waiting.contains(&report.attempt));
+            let waiting: BTreeSet<AttemptRef> =
+                self.pending.iter().map(|report| report.attempt).collect();
+            let again =
+                self.unacknowledged.values().filter(|report| !waiting.contains(&report.attempt));
             let again: Vec<AttemptReport> = again.cloned().collect();
             self.pending.extend(again);
             self.told_slots = 0;
@@ -334,7 +362,8 @@ impl NodeMachine {
 
     pub fn on_chunk(&mut self, now: Now, chunk: TaskChunk) -> Vec<Effect> {
         let jobs: Vec<Arc<SharedJobData>> = chunk.jobs.into_iter().map(Arc::new).collect();
-        let queued: BTreeSet<AttemptRef> = self.queue.iter().map(|work| work.launch.attempt).collect();
+        let queued: BTreeSet<AttemptRef> =
+            self.queue.iter().map(|work| work.launch.attempt).collect();
         for launch in chunk.tasks {
             let attempt = launch.attempt;
             // Skip duplicates: a new leader resends attempts whose delivery it cannot confirm.
@@ -358,16 +387,23 @@ impl NodeMachine {
                 Some(_) if launch.slots > self.grant.slots => {
                     Some("the task needs more slots than the node has")
                 }
-                Some(_) if self.queue.len() >= QUEUE_MAX => Some("the node was given more than it asked for"),
+                Some(_) if self.queue.len() >= QUEUE_MAX => {
+                    Some("the node was given more than it asked for")
+                }
                 Some(_) => None,
             };
             match (job, refusal) {
-                // An attempt without slots goes first: it needs no free slot, and other attempts wait for it.
+                // An attempt without slots goes first: it needs no free slot, and other attempts
+                // wait for it.
                 (Some(job), None) if launch.slots == 0 => {
                     self.queue.push_front(Work { job: Arc::clone(job), launch }.into());
                 }
-                (Some(job), None) => self.queue.push_back(Work { job: Arc::clone(job), launch }.into()),
-                (_, reason) => self.report_unstarted(now, attempt, lost(reason.unwrap_or_default())),
+                (Some(job), None) => {
+                    self.queue.push_back(Work { job: Arc::clone(job), launch }.into())
+                }
+                (_, reason) => {
+                    self.report_unstarted(now, attempt, lost(reason.unwrap_or_default()))
+                }
             }
         }
         self.out(now, Vec::new())
@@ -395,7 +431,8 @@ impl NodeMachine {
         self.running.insert(work.launch.attempt, running);
     }
 
-    /// Records that an attempt's coordination command exited with 0; the processes that it started keep running.
+    /// Records that an attempt's coordination command exited with 0; the processes that it started
+    /// keep running.
     pub fn on_coordinated(&mut self, now: Now, attempt: AttemptRef) -> Vec<Effect> {
         let Some(running) = self.running.get_mut(&attempt) else { return Vec::new() };
         running.coordinated = true;
@@ -420,8 +457,8 @@ impl NodeMachine {
         if !self.starts_due.remove(&(running.started.ms + SHORT_TASK_MS, attempt)) {
             self.starts_due.retain(|(_, due)| *due != attempt);
         }
-        // Leave killed and lost attempts out of the estimate of task duration. Otherwise a host with an expired lease, whose attempts end
-        // at once, would request hundreds of tasks.
+        // Leave killed and lost attempts out of the estimate of task duration. Otherwise a host
+        // with an expired lease, whose attempts end at once, would request hundreds of tasks.
         if !outcome.is_cut_short() {
             self.prefetch.observe(now.ms.saturating_sub(running.started.ms));
         }
@@ -429,15 +466,17 @@ impl NodeMachine {
         if running.clean {
             effects.push(Effect::RemoveDirectories(vec![running.place.clone()]));
         } else if self.running.values().all(|other| other.place != running.place) {
-            // Start the retention period only if no other attempt uses the directory. The task's main command may still use it, or a retry
-            // that began before the leader ordered this attempt to end.
+            // Start the retention period only if no other attempt uses the directory. The task's
+            // main command may still use it, or a retry that began before the leader ordered this
+            // attempt to end.
             let expires = running.retention_ms.map(|retention_ms| now.time.plus_ms(retention_ms));
             let kept = RetainedDirectory { task: running.owner, expires };
             self.retention.keep(running.place.clone(), kept);
             self.unpacked.add(now, &running.place.job_id);
             self.notes.push(Note::Kept(running.place, kept));
         }
-        // Do not report a job preparation or release task that a shutdown or reboot killed, so that it runs again when the node returns.
+        // Do not report a job preparation or release task that a shutdown or reboot killed, so that
+        // it runs again when the node returns.
         let is_cut_off = self.is_ending() && running.is_chore && outcome.is_cut_short();
         if running.fenced || is_cut_off {
             effects.push(Effect::Forget(vec![attempt]));
@@ -498,9 +537,12 @@ impl NodeMachine {
     }
 
     fn report_starts(&mut self, now: Now) {
-        while let Some((due, attempt)) = self.starts_due.first().copied().filter(|(due, _)| *due <= now.ms) {
+        while let Some((due, attempt)) =
+            self.starts_due.first().copied().filter(|(due, _)| *due <= now.ms)
+        {
             self.starts_due.remove(&(due, attempt));
-            if let Some(running) = self.running.get_mut(&attempt).filter(|running| !running.fenced) {
+            if let Some(running) = self.running.get_mut(&attempt).filter(|running| !running.fenced)
+            {
                 running.start_reported = true;
                 let started = Some(running.started.time);
                 self.report(AttemptReport { attempt, started, end: None });
@@ -508,13 +550,19 @@ impl NodeMachine {
         }
     }
 
-    /// Reports coordination commands that returned 0. Reports their starts first, or the leader would use the current time as the start.
+    /// Reports coordination commands that returned 0. Reports their starts first, or the leader
+    /// would use the current time as the start.
     fn tell_coordinated(&mut self, attempts: Vec<AttemptRef>, effects: &mut Vec<Effect>) {
         let node = self.grant.node;
         let started = attempts.iter().filter_map(|attempt| {
-            let running = self.running.get_mut(attempt).filter(|running| !running.start_reported)?;
+            let running =
+                self.running.get_mut(attempt).filter(|running| !running.start_reported)?;
             running.start_reported = true;
-            Some(AttemptReport { attempt: *attempt, started: Some(running.started.time), end: None })
+            Some(AttemptReport {
+                attempt: *attempt,
+                started: Some(running.started.time),
+                end: None,
+            })
         });
         let started: Vec<AttemptReport> = started.collect();
         if !started.is_empty() {
@@ -540,7 +588,8 @@ impl NodeMachine {
         })
     }
 
-    /// Finishes a step: starts the queued tasks that fit, sends the reports that are due, and asks for more tasks.
+    /// Finishes a step: starts the queued tasks that fit, sends the reports that are due, and asks
+    /// for more tasks.
     fn out(&mut self, now: Now, mut effects: Vec<Effect>) -> Vec<Effect> {
         self.start_queued(now, &mut effects);
         self.flush(now, &mut effects);
@@ -556,10 +605,14 @@ impl NodeMachine {
         effects
     }
 
-    /// Starts queued tasks in the order of arrival, which is the leader's order of priority; a large task at the head is not overtaken.
+    /// Starts queued tasks in the order of arrival, which is the leader's order of priority; a
+    /// large task at the head is not overtaken.
     fn start_queued(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let is_full = self.is_full();
-        if (self.phase != NodePhase::Ready && !is_full) || self.is_ending() || self.leaving != Leaving::No {
+        if (self.phase != NodePhase::Ready && !is_full)
+            || self.is_ending()
+            || self.leaving != Leaving::No
+        {
             return;
         }
         while let Some(work) = self.queue.front() {
@@ -568,7 +621,8 @@ impl NodeMachine {
             if is_too_much || (is_full && slots > 0) {
                 break;
             }
-            // An earlier attempt of the same task may still be ending, and both use the same directory.
+            // An earlier attempt of the same task may still be ending, and both use the same
+            // directory.
             let place = work.place();
             if work.launch.part != Part::Application
                 && self.running.values().any(|running| running.place == place)
@@ -609,7 +663,8 @@ impl NodeMachine {
         self.flushed_ms + pause_ms
     }
 
-    /// Sends pending reports and saves journal records: at once if the last flush was long ago, else after a short batching delay.
+    /// Sends pending reports and saves journal records: at once if the last flush was long ago,
+    /// else after a short batching delay.
     fn flush(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let due = now.ms >= self.flush_due_ms() || self.leaving == Leaving::Ending;
         if self.pending.is_empty() && (self.notes.is_empty() || !due) {
@@ -628,7 +683,10 @@ impl NodeMachine {
         let mut reports = std::mem::take(&mut self.pending);
         while !reports.is_empty() {
             let rest = reports.split_off(reports.len().min(FLUSH_AT_COUNT));
-            effects.push(Effect::Tell(HostMessage::Report { node: self.grant.node, attempts: reports }));
+            effects.push(Effect::Tell(HostMessage::Report {
+                node: self.grant.node,
+                attempts: reports,
+            }));
             reports = rest;
         }
     }
@@ -636,10 +694,12 @@ impl NodeMachine {
     fn ask(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.asked_ms = now.ms;
         let node_slots = u32::from(self.grant.slots);
-        let open = self.phase == NodePhase::Ready && !self.is_ending() && self.leaving == Leaving::No;
+        let open =
+            self.phase == NodePhase::Ready && !self.is_ending() && self.leaving == Leaving::No;
         let level = if open {
             let busy = if self.slots_held >= node_slots { self.running.len() } else { 0 };
-            let ages_ms = self.running.values().map(|running| now.ms.saturating_sub(running.started.ms));
+            let ages_ms =
+                self.running.values().map(|running| now.ms.saturating_sub(running.started.ms));
             self.prefetch.level(node_slots, ages_ms.take(busy))
         } else {
             0

@@ -1,12 +1,14 @@
-//! Computes how many tasks a node requests (`ARCHITECTURE.md`, pull): enough for its slots, plus a prefetch based on recent task durations.
-//! About 50 ms of very short tasks are prefetched, which hides the round trip to the leader. Long tasks are not prefetched, so that no task
-//! waits here while another node is free.
+//! Computes how many tasks a node requests (`ARCHITECTURE.md`, pull): enough for its slots, plus a
+//! prefetch based on recent task durations. About 50 ms of very short tasks are prefetched, which
+//! hides the round trip to the leader. Long tasks are not prefetched, so that no task waits here
+//! while another node is free.
 
 /// A node prefetches enough tasks to stay busy for about this long.
 const AHEAD_MS: u64 = 50;
 /// The upper limit of the prefetch, in slots.
 const PREFETCH_MAX: u64 = 1_024;
-/// The smoothing divisor of the moving average of task durations: the newest task has a weight of 1/8.
+/// The smoothing divisor of the moving average of task durations: the newest task has a weight of
+/// 1/8.
 const SMOOTHING: u64 = 8;
 
 #[derive(Debug, Default)]
@@ -26,8 +28,9 @@ impl Prefetch {
         });
     }
 
-    /// Returns how many slots' worth of tasks to hold in total. `ages_ms` has the running tasks' ages, if every slot is busy. If even the
-    /// youngest exceeds the average, tasks have become longer and the average is stale.
+    /// Returns how many slots' worth of tasks to hold in total. `ages_ms` has the running tasks'
+    /// ages, if every slot is busy. If even the youngest exceeds the average, tasks have become
+    /// longer and the average is stale.
     pub fn level(&self, slots: u32, ages_ms: impl Iterator<Item = u64>) -> u32 {
         let Some(average_us) = self.average_us else { return slots };
         let ahead_us = u64::from(slots) * AHEAD_MS * 1_000;
@@ -47,8 +50,9 @@ impl Prefetch {
     }
 }
 
-/// Decides whether the node reports a new level (the slots' worth of tasks that it wants) to the leader. It does so when prefetching starts
-/// or stops, or when the old and new levels differ by at least a quarter of the smaller one.
+/// Decides whether the node reports a new level (the slots' worth of tasks that it wants) to the
+/// leader. It does so when prefetching starts or stops, or when the old and new levels differ by at
+/// least a quarter of the smaller one.
 pub fn worth_telling(told: u32, level: u32, slots: u32) -> bool {
     if told == level {
         return false;
@@ -79,7 +83,11 @@ mod tests {
             for _ in 0..100 {
                 prefetch.observe(length_ms);
             }
-            assert_eq!(prefetch.level(slots, iter::empty()), level, "{length_ms} ms, {slots} slots");
+            assert_eq!(
+                prefetch.level(slots, iter::empty()),
+                level,
+                "{length_ms} ms, {slots} slots"
+            );
         }
     }
 

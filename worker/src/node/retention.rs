@@ -1,5 +1,6 @@
-//! Tracks the owner and expiry of each task directory on the node (`task-execution.md` §16, `files-and-storage.md` §6). Pure; its state
-//! survives a restart of the worker through `node::journal`.
+//! Tracks the owner and expiry of each task directory on the node (`task-execution.md` §16,
+//! `files-and-storage.md` §6). Pure; its state survives a restart of the worker through
+//! `node::journal`.
 
 use lote_shared::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
 use serde::{Deserialize, Serialize};
@@ -39,7 +40,8 @@ pub struct RetainedDirectory {
 
 #[derive(Debug, Default)]
 pub struct Retention {
-    /// The retained directories. Each key starts with a prefix of the task's id, which decides most comparisons cheaply.
+    /// The retained directories. Each key starts with a prefix of the task's id, which decides most
+    /// comparisons cheaply.
     kept: BTreeMap<(u64, DirectoryName), RetainedDirectory>,
     expiring: BTreeSet<(Timestamp, DirectoryName)>,
 }
@@ -58,7 +60,8 @@ impl Retention {
         match self.kept.entry(key(place)) {
             Entry::Vacant(entry) => drop(entry.insert(kept)),
             Entry::Occupied(mut entry) => {
-                let before = entry.insert(kept).expires.filter(|expires| Some(*expires) != kept.expires);
+                let before =
+                    entry.insert(kept).expires.filter(|expires| Some(*expires) != kept.expires);
                 if let Some(expires) = before {
                     self.expiring.remove(&(expires, entry.key().1.clone()));
                 }
@@ -75,7 +78,8 @@ impl Retention {
         Some(kept)
     }
 
-    /// Whether the directory may be removed for this task, because no other task is known to own it.
+    /// Whether the directory may be removed for this task, because no other task is known to own
+    /// it.
     pub fn belongs_to(&self, place: &DirectoryName, task: TaskKey) -> bool {
         self.kept.get(&key(place.clone())).is_none_or(|kept| kept.task == task)
     }
@@ -95,10 +99,12 @@ impl Retention {
         found
     }
 
-    /// Removes and returns at most `max` directories with extended retention that have outlived the default retention, oldest first.
+    /// Removes and returns at most `max` directories with extended retention that have outlived the
+    /// default retention, oldest first.
     pub fn give_up_kept(&mut self, now: Timestamp, max: usize) -> Vec<DirectoryName> {
-        let [kept_ms, default_ms] = [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
-            .map(|span| span.as_limit_ms().unwrap_or(0));
+        let [kept_ms, default_ms] =
+            [TaskConstraints::KEPT_RETENTION, TaskConstraints::DEFAULT_RETENTION]
+                .map(|span| span.as_limit_ms().unwrap_or(0));
         let ends = now.plus_ms(kept_ms / 2)..=now.plus_ms(kept_ms - default_ms);
         let first = (*ends.start(), DirectoryName { job_id: "".into(), task_id: "".into() });
         let old = self.expiring.range(first..).take_while(|(expires, _)| ends.contains(expires));
@@ -112,7 +118,10 @@ impl Retention {
     }
 
     /// Iterates in order over the directories after `place`, with their tasks.
-    pub fn after(&self, place: Option<&DirectoryName>) -> impl Iterator<Item = (&DirectoryName, TaskKey)> {
+    pub fn after(
+        &self,
+        place: Option<&DirectoryName>,
+    ) -> impl Iterator<Item = (&DirectoryName, TaskKey)> {
         let from = place.map_or(Bound::Unbounded, |place| Bound::Excluded(key(place.clone())));
         self.kept.range((from, Bound::Unbounded)).map(|((_, place), kept)| (place, kept.task))
     }

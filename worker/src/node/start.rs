@@ -1,4 +1,5 @@
-//! The start task of a node (`pools-and-nodes.md` §9.3): its runs, its retries with back-off, and the status reported for it.
+//! The start task of a node (`pools-and-nodes.md` §9.3): its runs, its retries with back-off, and
+//! the status reported for it.
 
 use crate::attempt::mounts;
 use lote_shared::model::{
@@ -75,7 +76,9 @@ impl StartTaskProgress {
             // Failures that occur before the command starts are never retried.
             AttemptOutcome::NotStarted(failure) => (None, Some(*failure)),
             // Not the task's fault: run it again without counting a retry.
-            AttemptOutcome::Lost { .. } => return Some(Verdict::Again { delay_ms: BACK_OFF_FIRST_MS }),
+            AttemptOutcome::Lost { .. } => {
+                return Some(Verdict::Again { delay_ms: BACK_OFF_FIRST_MS });
+            }
             // `SetupFailed` cannot occur here, because a start task has no setup steps.
             AttemptOutcome::SetupFailed(_)
             | AttemptOutcome::Killed { .. }
@@ -92,8 +95,8 @@ impl StartTaskProgress {
         Some(if result == TaskResult::Success { Verdict::Succeeded } else { Verdict::Failed })
     }
 
-    /// Whether the node must refuse tasks until the start task succeeds: if `wait_for_success` is set, or if a mount failed (tasks would
-    /// then write their results outside the mounted share).
+    /// Whether the node must refuse tasks until the start task succeeds: if `wait_for_success` is
+    /// set, or if a mount failed (tasks would then write their results outside the mounted share).
     pub fn bars_tasks(&self) -> bool {
         let lacks_mount = |failure: &FailureInfo| failure.code == mounts::FAILURE;
         self.task.wait_for_success || self.info.failure.as_ref().is_some_and(lacks_mount)
@@ -129,7 +132,10 @@ mod tests {
             start.begin(Timestamp(0));
             assert!(!start.bars_tasks());
             let outcome = AttemptOutcome::NotStarted(FailureInfo::user(code, "").into());
-            assert_eq!((start.end(Timestamp(1), outcome), start.bars_tasks()), (Some(Verdict::Failed), bars));
+            assert_eq!(
+                (start.end(Timestamp(1), outcome), start.bars_tasks()),
+                (Some(Verdict::Failed), bars)
+            );
         }
     }
 

@@ -67,7 +67,8 @@ impl Screen {
         (self.last_viewer, from)
     }
 
-    /// Returns the length of the last whole lines. Starting mid-line could cut an escape sequence, which would then show as text.
+    /// Returns the length of the last whole lines. Starting mid-line could cut an escape sequence,
+    /// which would then show as text.
     fn last_lines(&self) -> usize {
         if self.written <= SHOWN_MAX as u64 {
             return self.kept.len();

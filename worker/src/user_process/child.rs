@@ -1,4 +1,5 @@
-//! The child process itself: becomes the user, and answers requests on its standard input until the worker closes that.
+//! The child process itself: becomes the user, and answers requests on its standard input until the
+//! worker closes that.
 
 use super::wire::{self, BlockLength, ChildMessage, ChildRequest, Identity, TreeName};
 use crate::attempt::output;
@@ -15,19 +16,23 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// Runs the child. The process must have one thread, because the calls that give up root act on one thread.
+/// Runs the child. The process must have one thread, because the calls that give up root act on one
+/// thread.
 pub fn serve() -> io::Result<()> {
     let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     become_user(wire::receive(&stream)?)?;
 
     let mut deliveries = Deliveries::default();
     while let Ok(request) = wire::receive(&stream) {
-        let as_output =
-            |answer: io::Result<String>| ChildMessage::Output(answer.map_err(|error| error.to_string()));
+        let as_output = |answer: io::Result<String>| {
+            ChildMessage::Output(answer.map_err(|error| error.to_string()))
+        };
         let answer = match request {
             ChildRequest::Deliver { folder, order } => {
                 let outcomes = deliveries.write(&stream, Path::new(&folder), &order);
-                ChildMessage::Delivered(outcomes.unwrap_or_else(|error| vec![Err(error.to_string())]))
+                ChildMessage::Delivered(
+                    outcomes.unwrap_or_else(|error| vec![Err(error.to_string())]),
+                )
             }
             ChildRequest::ReadEnd { path } => as_output(output::read_end(&path, None)),
             ChildRequest::Append { path, line } => {
@@ -45,7 +50,8 @@ fn become_user(identity: Identity) -> io::Result<()> {
     thread::set_name(c"lote-files")?;
 
     if let Some((credentials, groups)) = identity {
-        let groups: Vec<Gid> = groups.into_iter().chain([credentials.also]).map(Gid::from_raw).collect();
+        let groups: Vec<Gid> =
+            groups.into_iter().chain([credentials.also]).map(Gid::from_raw).collect();
         let group = Gid::from_raw(credentials.group);
         let user = Uid::from_raw(credentials.user);
         thread::set_thread_groups(&groups)?;
@@ -82,7 +88,8 @@ impl Deliveries {
         let mut destination = WriteBack::open(folder, &order.target, snapshot, &mut self.ledger)?;
         let mut outcomes = Vec::new();
         for (number, (origin, content)) in order.results.iter().enumerate() {
-            let outcome = destination.write(tree(stream, TreeName::Result(number), content), origin);
+            let outcome =
+                destination.write(tree(stream, TreeName::Result(number), content), origin);
             let has_failed = outcome.is_err();
             outcomes.push(outcome.map_err(|error| error.to_string()));
             if has_failed {

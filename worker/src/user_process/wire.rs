@@ -1,4 +1,5 @@
-//! The messages between a worker and a user's child process. Both are of the same build, so the format may change freely.
+//! The messages between a worker and a user's child process. Both are of the same build, so the
+//! format may change freely.
 
 use crate::keeper::wire::{Credentials, read_frame, write_frame};
 use lote_shared::protocol::delivery::Delivery;
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::os::unix::net::UnixStream;
 
-/// The first message: the user to become, with the supplementary groups. `None` stays the worker's user.
+/// The first message: the user to become, with the supplementary groups. `None` stays the worker's
+/// user.
 pub type Identity = Option<(Credentials, Vec<u32>)>;
 /// The answer to [`ChildMessage::Read`]. So many raw bytes follow it.
 pub type BlockLength = Result<usize, String>;

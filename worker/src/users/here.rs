@@ -1,7 +1,8 @@
 //! Maps the cluster's people to users of this machine.
 //!
-//! Another machine has verified each person's identity against its own list of users and groups. Here the same user id may belong to
-//! another person, and system groups such as `docker` differ, so only this machine may grant those groups.
+//! Another machine has verified each person's identity against its own list of users and groups.
+//! Here the same user id may belong to another person, and system groups such as `docker` differ,
+//! so only this machine may grant those groups.
 
 use crate::keeper::sys::boottime_ms;
 use lote_shared::model::{FailureInfo, Person};
@@ -34,8 +35,8 @@ struct LocalUser {
 }
 
 impl People {
-    /// Returns the person with the groups that apply on this machine. Fails if this machine gives the person's name or user id to another
-    /// user, or if its list of users cannot be read.
+    /// Returns the person with the groups that apply on this machine. Fails if this machine gives
+    /// the person's name or user id to another user, or if its list of users cannot be read.
     pub async fn here(&self, person: &Person) -> Result<Person, FailureInfo> {
         let now = boottime_ms();
         let kept = {
@@ -72,7 +73,8 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
         Some(known) => text_of("id", &output_of("id", &["-G", "--", &known.name]).await?)?,
         None => String::new(),
     };
-    let groups: Vec<u32> = groups.split_whitespace().filter_map(|group| group.parse().ok()).collect();
+    let groups: Vec<u32> =
+        groups.split_whitespace().filter_map(|group| group.parse().ok()).collect();
     Ok(meant(person, by_id.as_ref(), by_name.as_ref(), &groups))
 }
 
@@ -87,7 +89,11 @@ async fn user(key: &str) -> io::Result<Option<LocalUser>> {
     Ok(line.and_then(|line| {
         let mut fields = line.trim_end().split(':');
         let name = fields.next()?.to_owned();
-        Some(LocalUser { name, user: fields.nth(1)?.parse().ok()?, group: fields.next()?.parse().ok()? })
+        Some(LocalUser {
+            name,
+            user: fields.nth(1)?.parse().ok()?,
+            group: fields.next()?.parse().ok()?,
+        })
     }))
 }
 
@@ -95,7 +101,8 @@ async fn output_of(program: &str, arguments: &[&str]) -> io::Result<Output> {
     Command::new(program).args(arguments).kill_on_drop(true).output().await
 }
 
-/// Reads the answer of `getent`; `None` if the entry does not exist. Any other failure is an error, since the entry may exist.
+/// Reads the answer of `getent`; `None` if the entry does not exist. Any other failure is an error,
+/// since the entry may exist.
 pub(crate) fn entry_of(answer: &Output) -> io::Result<Option<String>> {
     const NOT_FOUND: i32 = 2;
     if answer.status.code() == Some(NOT_FOUND) {
@@ -111,7 +118,8 @@ fn text_of(program: &str, answer: &Output) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
 }
 
-/// Decides a person's local identity. `by_id` and `by_name` are the local users with the person's id and name; `groups` belong to `by_id`.
+/// Decides a person's local identity. `by_id` and `by_name` are the local users with the person's
+/// id and name; `groups` belong to `by_id`.
 fn meant(
     person: &Person,
     by_id: Option<&LocalUser>,
@@ -121,14 +129,15 @@ fn meant(
     let Person { user, name, .. } = person;
     if let Some(known) = by_id.filter(|known| known.name != *name) {
         return Err(format!(
-            "the task is to run as `{name}` with user id {user}, who is `{}` on the node's machine; users need the same ids on all machines",
+            "the task is to run as `{name}` with user id {user}, who is `{}` on the node's \
+             machine; users need the same ids on all machines",
             known.name
         ));
     }
     if let Some(known) = by_name.filter(|known| known.user != *user) {
         return Err(format!(
-            "the task is to run as `{name}` with user id {user}, and `{name}` has {} on the node's machine; users need the same ids on all \
-             machines",
+            "the task is to run as `{name}` with user id {user}, and `{name}` has {} on the \
+             node's machine; users need the same ids on all machines",
             known.user
         ));
     }
@@ -185,7 +194,11 @@ mod tests {
             (1_001, vec![1_001, 5_000, 50, 27])
         );
         assert_eq!(here(&ann(100, &[100]), &[50]), (50, vec![50]));
-        assert_eq!(meant(&ann(100, &[100]), None, None, &[]), Ok(ann(1_001, &[])), "nobody knows her here");
+        assert_eq!(
+            meant(&ann(100, &[100]), None, None, &[]),
+            Ok(ann(1_001, &[])),
+            "nobody knows her here"
+        );
     }
 
     #[tokio::test]
@@ -197,8 +210,11 @@ mod tests {
             assert!(refused.message.contains("who is `root`"), "{}", refused.message);
         }
         assert_eq!(people.0.lock().len(), 1);
-        let stranger =
-            Person { user: 0x6fff_fff0, name: "lote-nobody".to_owned(), ..ann(1_001, &[998, 1_002]) };
+        let stranger = Person {
+            user: 0x6fff_fff0,
+            name: "lote-nobody".to_owned(),
+            ..ann(1_001, &[998, 1_002])
+        };
         let here = people.here(&stranger).await.unwrap();
         assert_eq!((here.group, here.groups), (1_001, vec![1_002]));
     }

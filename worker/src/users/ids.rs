@@ -1,7 +1,8 @@
 //! Gives pools and people their numeric ids.
 //!
-//! An id is usually a hash in a range of 2^28 ids. An unprivileged container has only 65 536 ids, among which hashes would collide. There
-//! each hash claims a small id for good, by a symbolic link in the worker's folder.
+//! An id is usually a hash in a range of 2^28 ids. An unprivileged container has only 65 536 ids,
+//! among which hashes would collide. There each hash claims a small id for good, by a symbolic link
+//! in the worker's folder.
 
 use super::namespace::has_ids;
 use lote_keeper::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
@@ -20,7 +21,8 @@ const USUAL_IDS: Range<u32> = POOL_IDS_FIRST..POOL_IDS_FIRST + POOL_IDS_MASK + 1
 const SMALL_IDS: Range<u32> = 50_000..60_000;
 const FOLDER: &str = "task-ids";
 
-/// Set only where the usual ids do not exist. The workers of one process share it, as they share their user namespace.
+/// Set only where the usual ids do not exist. The workers of one process share it, as they share
+/// their user namespace.
 static CLAIMS: OnceLock<Mutex<Claims>> = OnceLock::new();
 
 /// Chooses the range of ids for this process, and returns its first id.
@@ -33,8 +35,8 @@ pub(super) fn open(data_dir: &Path) -> Result<u32, String> {
     }
 
     let folder = data_dir.join(FOLDER);
-    let claims =
-        Claims::read(&folder).map_err(|error| format!("`{}` cannot be read: {error}", folder.display()))?;
+    let claims = Claims::read(&folder)
+        .map_err(|error| format!("`{}` cannot be read: {error}", folder.display()))?;
     CLAIMS.get_or_init(|| Mutex::new(claims));
     Ok(SMALL_IDS.start)
 }
@@ -59,7 +61,8 @@ pub fn fault() -> Option<MachineFault> {
     CLAIMS.get()?.lock().fault.clone()
 }
 
-/// The id of the identity that these words name. Two identities of a host collide only by random chance.
+/// The id of the identity that these words name. Two identities of a host collide only by random
+/// chance.
 pub(super) fn number(words: &[&str]) -> u32 {
     let mut hasher = blake3::Hasher::new();
     for word in words {
@@ -69,7 +72,8 @@ pub(super) fn number(words: &[&str]) -> u32 {
     let [a, b, c, d, ..] = *hasher.finalize().as_bytes();
     let usual = POOL_IDS_FIRST + (u32::from_le_bytes([a, b, c, d]) & POOL_IDS_MASK);
 
-    // After a failed claim the kernel refuses the usual id, so the task fails and never runs as another user.
+    // After a failed claim the kernel refuses the usual id, so the task fails and never runs as
+    // another user.
     CLAIMS.get().and_then(|claims| claims.lock().small_id(usual)).unwrap_or(usual)
 }
 
@@ -103,7 +107,10 @@ impl Claims {
     fn small_id(&mut self, usual: u32) -> Option<u32> {
         if !self.ids.contains_key(&usual) {
             self.fault = self.claim(usual).err().map(|error| {
-                let message = format!("tasks of new pools and people fail, because they get no user id: {error}; see `lote docs requirements`");
+                let message = format!(
+                    "tasks of new pools and people fail, because they get no user id: {error}; \
+                     see `lote docs requirements`"
+                );
                 MachineFault::fatal(FaultSubject::Users, &message)
             });
         }
@@ -127,7 +134,8 @@ impl Claims {
 
 fn is_listed(database: &str, id: u32) -> io::Result<bool> {
     // The worker's actors wait for the answer, and a directory service may hang.
-    let answer = Command::new("timeout").args(["2", "getent", database, &id.to_string()]).output()?;
+    let answer =
+        Command::new("timeout").args(["2", "getent", database, &id.to_string()]).output()?;
     Ok(super::here::entry_of(&answer)?.is_some())
 }
 

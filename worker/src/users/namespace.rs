@@ -1,4 +1,5 @@
-//! The user namespace of this process. Root in an unprivileged container has only some user ids, and not all of root's rights.
+//! The user namespace of this process. Root in an unprivileged container has only some user ids,
+//! and not all of root's rights.
 
 use std::ops::Range;
 use std::sync::LazyLock;

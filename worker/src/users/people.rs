@@ -1,7 +1,9 @@
-//! Local sockets at which this machine's users get proof of their identity. The kernel identifies the caller; its own claims are ignored.
+//! Local sockets at which this machine's users get proof of their identity. The kernel identifies
+//! the caller; its own claims are ignored.
 //!
-//! One kind of socket takes the hash of a request and answers with a proof of the caller's identity (`lote_shared::voucher`). The other
-//! kind requests an access token for the caller from a coordinator (`lote_shared::pass`).
+//! One kind of socket takes the hash of a request and answers with a proof of the caller's identity
+//! (`lote_shared::voucher`). The other kind requests an access token for the caller from a
+//! coordinator (`lote_shared::pass`).
 
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
@@ -31,7 +33,8 @@ const VOUCH_WITHIN: Duration = Duration::from_secs(25);
 /// `UID_MAX` of `useradd`. Higher ids belong to a directory service or to systemd.
 const LAST_LOCAL_USER: u32 = 60_000;
 const GROUPS_MAX: usize = 65_536;
-/// The time limit for a coordinator's answer; long because it may have to wait for other coordinators.
+/// The time limit for a coordinator's answer; long because it may have to wait for other
+/// coordinators.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The service that a socket offers.
@@ -59,13 +62,15 @@ impl Drop for Desk {
 }
 
 impl Desk {
-    /// Opens the socket at which any user of this machine gets a proof of identity (voucher). Must be called on a tokio runtime.
+    /// Opens the socket at which any user of this machine gets a proof of identity (voucher). Must
+    /// be called on a tokio runtime.
     pub fn open(identity: Identity) -> io::Result<Desk> {
         let name = identity.peer().to_string();
         Desk::named(&name, 0o666, Service::Vouchers(identity))
     }
 
-    /// Opens the socket at which this machine's users get access tokens (passes), to use the cluster without a key.
+    /// Opens the socket at which this machine's users get access tokens (passes), to use the
+    /// cluster without a key.
     pub fn of_people(network: Network, coordinators: Coordinators) -> io::Result<Desk> {
         let name = socket_of_people(&network.peer().to_string());
         Desk::named(&name, 0o666, Service::Passes(network, coordinators))
@@ -77,7 +82,8 @@ impl Desk {
         Desk::named(&name, 0o600, Service::Vouchers(identity))
     }
 
-    /// Stops listening, but leaves the socket's file, which tells commands to wait for the next worker.
+    /// Stops listening, but leaves the socket's file, which tells commands to wait for the next
+    /// worker.
     pub fn leave_for_successor(mut self) {
         self.path = None;
     }
@@ -113,7 +119,9 @@ async fn serve(listener: UnixListener, service: Service) {
                 Service::Vouchers(identity) => {
                     timeout(VOUCH_WITHIN, vouch(stream, identity)).await.unwrap_or(Ok(()))
                 }
-                Service::Passes(network, coordinators) => let_in(stream, network, coordinators).await,
+                Service::Passes(network, coordinators) => {
+                    let_in(stream, network, coordinators).await
+                }
             };
             if let Err(error) = served {
                 tracing::debug!(
@@ -134,25 +142,33 @@ async fn vouch(mut stream: UnixStream, identity: &Identity) -> io::Result<()> {
     let answer = match refusal(&person).await {
         Some(why) => json!({ "refused": why }),
         None => json!(
-            Voucher::sign(identity, person, Clock::new().now().time, &request).map_err(io::Error::other)?
+            Voucher::sign(identity, person, Clock::new().now().time, &request)
+                .map_err(io::Error::other)?
         ),
     };
     stream.write_all(&serde_json::to_vec(&answer)?).await?;
     stream.shutdown().await
 }
 
-/// Returns why this user may not submit, if so. A nameless user is refused only if the directory service seems unreachable, because the job
-/// would then fail on a machine that knows the name.
+/// Returns why this user may not submit, if so. A nameless user is refused only if the directory
+/// service seems unreachable, because the job would then fail on a machine that knows the name.
 async fn refusal(person: &Person) -> Option<String> {
-    let why = Person::check(person.user, &person.name).err().filter(|_| person.user >= Person::FIRST_USER)?;
+    let why = Person::check(person.user, &person.name)
+        .err()
+        .filter(|_| person.user >= Person::FIRST_USER)?;
     let sources = tokio::fs::read_to_string("/etc/nsswitch.conf").await.unwrap_or_default();
     let sources = sources.lines().find_map(|line| line.strip_prefix("passwd:")).unwrap_or_default();
-    let has_directory =
-        sources.split_whitespace().any(|source| ["sss", "ldap", "winbind", "nis"].contains(&source));
+    let has_directory = sources
+        .split_whitespace()
+        .any(|source| ["sss", "ldap", "winbind", "nis"].contains(&source));
     (has_directory || person.user > LAST_LOCAL_USER).then_some(why)
 }
 
-async fn let_in(mut stream: UnixStream, network: &Network, coordinators: &Coordinators) -> io::Result<()> {
+async fn let_in(
+    mut stream: UnixStream,
+    network: &Network,
+    coordinators: &Coordinators,
+) -> io::Result<()> {
     let credentials = rustix::net::sockopt::socket_peercred(stream.as_fd())?;
     let user = credentials.uid.as_raw();
     let mut wish = String::new();
@@ -173,7 +189,11 @@ async fn let_in(mut stream: UnixStream, network: &Network, coordinators: &Coordi
 }
 
 /// Returns the answer of the first coordinator that responds. The error is a message for the user.
-async fn ask(network: &Network, coordinators: &Coordinators, request: &Request) -> Result<Answer, String> {
+async fn ask(
+    network: &Network,
+    coordinators: &Coordinators,
+    request: &Request,
+) -> Result<Answer, String> {
     let mut why = "no coordinator answers this machine now".to_owned();
     for peer in coordinators.peers() {
         let asked = async {
@@ -181,7 +201,8 @@ async fn ask(network: &Network, coordinators: &Coordinators, request: &Request) 
                 Ok(stream) => stream,
                 Err(OpenError::NotServed) => {
                     return Err(Some(
-                        "the coordinators are older than this worker, and know no people".to_owned(),
+                        "the coordinators are older than this worker, and know no people"
+                            .to_owned(),
                     ));
                 }
                 Err(_) => return Err(None),
@@ -210,8 +231,10 @@ async fn person(stream: &UnixStream) -> io::Result<Person> {
 fn groups(stream: &UnixStream) -> io::Result<Vec<u32>> {
     let mut groups: Vec<libc::gid_t> = vec![0; 64];
     loop {
-        let mut length = libc::socklen_t::try_from(groups.len() * size_of::<libc::gid_t>()).unwrap_or(0);
-        // SAFETY: `groups` has room for `length` bytes, and the kernel says how many of them it has written, or would have.
+        let mut length =
+            libc::socklen_t::try_from(groups.len() * size_of::<libc::gid_t>()).unwrap_or(0);
+        // SAFETY: `groups` has room for `length` bytes, and the kernel says how many of them it has
+        // written, or would have.
         let answer = unsafe {
             libc::getsockopt(
                 stream.as_raw_fd(),

@@ -10,8 +10,8 @@
 //! | tasks | their user | nothing |
 //! | tasks in containers | root | write, in the job's group |
 //!
-//! The worker is root and other people's processes run beside it. So it writes into a task's directory only before handing it to the task's
-//! user, or as that user.
+//! The worker is root and other people's processes run beside it. So it writes into a task's
+//! directory only before handing it to the task's user, or as that user.
 
 use crate::keeper::wire::Credentials;
 use rustix::fs::Stat;
@@ -42,14 +42,16 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Returns the ownership for a process's directory. Members of the group `readers` may read the directory too.
+    /// Returns the ownership for a process's directory. Members of the group `readers` may read the
+    /// directory too.
     pub fn of_process(credentials: Credentials, readers: Option<u32>) -> Owner {
         let user = credentials.user;
         let group = readers.unwrap_or(credentials.group);
         Owner { user, group, mode: if readers.is_some() { OPEN } else { CLOSED }, below: BELOW }
     }
 
-    /// Returns the ownership for a container's directory, which the image's user accesses through the job's group.
+    /// Returns the ownership for a container's directory, which the image's user accesses through
+    /// the job's group.
     pub fn of_container(group: u32) -> Owner {
         Owner { user: 0, group, mode: SHARED, below: SHARED }
     }
@@ -63,14 +65,19 @@ pub fn obstacle(data_dir: &Path, somebody: u32) -> Option<String> {
     if let Err(error) = given {
         return Some(format!("files cannot be given to other users here: {error}"));
     }
-    let is_closed =
-        |path: &&Path| fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0);
+    let is_closed = |path: &&Path| {
+        fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0)
+    };
     // Skip the data directory, whose permissions the worker sets itself.
     let closed = data_dir.ancestors().skip(1).find(is_closed)?;
-    Some(format!("`{0}` is closed to other users; `chmod o+x {0}` lets them through", closed.display()))
+    Some(format!(
+        "`{0}` is closed to other users; `chmod o+x {0}` lets them through",
+        closed.display()
+    ))
 }
 
-/// If `is_entered`, lets other users traverse the nodes' directory without listing it. Task files and the cache stay closed to them.
+/// If `is_entered`, lets other users traverse the nodes' directory without listing it. Task files
+/// and the cache stay closed to them.
 pub fn open_host(data_dir: &Path, is_entered: bool) -> io::Result<()> {
     for (name, mode) in [("nodes", if is_entered { 0o711 } else { 0o700 }), ("chunks", 0o700)] {
         let path = data_dir.join(name);
@@ -85,13 +92,14 @@ pub fn let_through(folder: &Path) -> io::Result<()> {
     set_mode(folder, fs::metadata(folder)?.permissions().mode() & 0o7777 | 0o001)
 }
 
-/// Opens a node's existing directories to the users of its pool. `has_people`: only a file's owner may remove it from `shared`, or one
-/// person could replace a program that another runs.
+/// Opens a node's existing directories to the users of its pool. `has_people`: only a file's owner
+/// may remove it from `shared`, or one person could replace a program that another runs.
 pub fn open_node(root: &Path, group: u32, has_people: bool) -> io::Result<()> {
     if let Some(node) = root.parent() {
         set_mode(node, 0o711)?;
     }
-    for (name, mode) in [("shared", if has_people { SHARED | STICKY } else { SHARED }), ("volatile", 0o1733)]
+    for (name, mode) in
+        [("shared", if has_people { SHARED | STICKY } else { SHARED }), ("volatile", 0o1733)]
     {
         let path = root.join(name);
         chown(&path, Some(0), Some(group))?;
@@ -112,7 +120,8 @@ fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-/// Changes the owner of a tree, which no other user may be able to modify yet. The top directory, which gives access, changes last.
+/// Changes the owner of a tree, which no other user may be able to modify yet. The top directory,
+/// which gives access, changes last.
 pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
     let Owner { user, group, mode, below } = owner;
     for entry in fs::read_dir(tree)? {
@@ -127,7 +136,8 @@ pub fn give(tree: &Path, owner: Owner) -> io::Result<()> {
     set_mode(tree, mode)
 }
 
-/// The user whose permissions apply to reads in a task's directory; `None` for the worker's user or root.
+/// The user whose permissions apply to reads in a task's directory; `None` for the worker's user or
+/// root.
 pub fn owner(directory: &Stat) -> Option<Credentials> {
     let user = directory.st_uid;
     let group = directory.st_gid;
@@ -146,8 +156,10 @@ mod tests {
     use super::*;
     use std::os::unix::fs::{MetadataExt, symlink};
 
-    const ALICE: Credentials = Credentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };
-    const BOB: Credentials = Credentials { user: 0x7000_0002, group: 0x7000_0009, also: 0x7000_0009 };
+    const ALICE: Credentials =
+        Credentials { user: 0x7000_0001, group: 0x7000_0009, also: 0x7000_0009 };
+    const BOB: Credentials =
+        Credentials { user: 0x7000_0002, group: 0x7000_0009, also: 0x7000_0009 };
 
     /// Only root can test other users' permissions. CI runs as root.
     #[test]
@@ -186,12 +198,16 @@ mod tests {
         open_host(folder.path(), true).unwrap();
         open_node(&root, ALICE.also, false).unwrap();
         let stranger = Credentials { user: 0x7000_0003, group: 0x7000_0003, also: 0x7000_0003 };
-        let writes = |who, place: &str| acting_as(who, || fs::write(root.join(place), "x")).unwrap().is_ok();
+        let writes =
+            |who, place: &str| acting_as(who, || fs::write(root.join(place), "x")).unwrap().is_ok();
         assert!(writes(ALICE, "shared/x") && writes(ALICE, "volatile/x"));
         assert!(!writes(ALICE, "workitems/x") && !writes(ALICE, "applications/x"));
         assert!(!writes(stranger, "shared/y") && !writes(stranger, "volatile/y"));
-        let lists = |place: &Path| acting_as(ALICE, || fs::read_dir(place).map(drop)).unwrap().is_ok();
-        assert!(lists(&root) && !lists(&root.join("volatile")) && !lists(&folder.path().join("nodes")));
+        let lists =
+            |place: &Path| acting_as(ALICE, || fs::read_dir(place).map(drop)).unwrap().is_ok();
+        assert!(
+            lists(&root) && !lists(&root.join("volatile")) && !lists(&folder.path().join("nodes"))
+        );
         // No other user needs access if tasks run as the worker.
         open_host(folder.path(), false).unwrap();
         assert!(!lists(&root) && !lists(&folder.path().join("chunks")));

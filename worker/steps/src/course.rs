@@ -1,4 +1,5 @@
-//! The state machine of a running step: decides the signals for its tasks, the messages of `srun`, and the result. Pure.
+//! The state machine of a running step: decides the signals for its tasks, the messages of `srun`,
+//! and the result. Pure.
 
 use super::mpi::library::PmixLack;
 use super::wire::TaskEvent;
@@ -20,7 +21,8 @@ pub struct EndingRules {
     pub patience_ms: Option<u64>,
     /// Whether the only task is another `srun`, which applies the rules and prints the messages.
     pub is_relay: bool,
-    /// Whether the step fails if one of its machines cannot serve PMIx. It becomes true when a rank uses PMIx.
+    /// Whether the step fails if one of its machines cannot serve PMIx. It becomes true when a rank
+    /// uses PMIx.
     pub needs_pmix: bool,
 }
 
@@ -102,7 +104,11 @@ impl StepCourse {
     pub fn next_tick_ms(&self) -> Option<u64> {
         let impatient =
             self.first_end_ms.zip(self.rules.patience_ms).map(|(at, more)| at.saturating_add(more));
-        if self.is_ending { self.kill_ms } else { impatient.into_iter().chain(self.rules.limit_ms).min() }
+        if self.is_ending {
+            self.kill_ms
+        } else {
+            impatient.into_iter().chain(self.rules.limit_ms).min()
+        }
     }
 
     pub fn on(&mut self, now_ms: u64, input: Input) -> Vec<Effect> {
@@ -191,7 +197,8 @@ impl StepCourse {
                 Some(exit) => (exit, "has failed, and the other ranks of MPI would wait for it"),
                 None => (
                     Exit::of_code(1),
-                    "has ended without MPI_Init, which others have called; --mpi=none starts each task by itself",
+                    "has ended without MPI_Init, which others have called; --mpi=none starts each \
+                     task by itself",
                 ),
             };
             self.abort(now_ms, exit, &format!("task {rank} {why}"));
@@ -207,7 +214,11 @@ impl StepCourse {
         }
         self.first_end_ms.get_or_insert(now_ms);
         self.end.exit = std::cmp::max_by_key(self.end.exit, exit, |exit| exit.shell_code());
-        if has_failed && self.rules.ends_on_failure && !self.is_ending && self.running().next().is_some() {
+        if has_failed
+            && self.rules.ends_on_failure
+            && !self.is_ending
+            && self.running().next().is_some()
+        {
             self.say(format!("Terminating StepId={}", self.id));
             self.terminate(now_ms, SIGTERM);
         }
@@ -230,7 +241,8 @@ impl StepCourse {
 
     /// The first Ctrl-C only prints a message, the second ends the tasks, and the third kills them.
     fn interrupt(&mut self, now_ms: u64) {
-        let is_again = self.interrupted_ms.replace(now_ms).is_some_and(|at| now_ms - at < AGAIN_WITHIN_MS);
+        let is_again =
+            self.interrupted_ms.replace(now_ms).is_some_and(|at| now_ms - at < AGAIN_WITHIN_MS);
         if self.is_ending {
             self.say("forcing job termination".to_owned());
             self.terminate(now_ms, SIGKILL);
@@ -304,8 +316,9 @@ mod tests {
             (vec![(0, Joined), (1, Joined), (0, Finalized), (0, ended(3))], false),
         ] {
             let mut course = course(EndingRules::default());
-            let mut effects =
-                events.iter().flat_map(|(rank, event)| course.on(0, Input::Task(*rank, event.clone())));
+            let mut effects = events
+                .iter()
+                .flat_map(|(rank, event)| course.on(0, Input::Task(*rank, event.clone())));
             assert_eq!(effects.any(|effect| effect == Effect::Signal(SIGTERM)), ends, "{events:?}");
         }
     }
@@ -320,15 +333,19 @@ mod tests {
             (false, vec![Input::JoinedByPmix(0), lack()], 1),
         ] {
             let mut course = course(EndingRules { needs_pmix, ..EndingRules::default() });
-            let effects: Vec<Effect> = inputs.into_iter().flat_map(|input| course.on(0, input)).collect();
+            let effects: Vec<Effect> =
+                inputs.into_iter().flat_map(|input| course.on(0, input)).collect();
             assert_eq!((course.result().exit.shell_code(), effects.is_empty()), (code, code == 0));
         }
     }
 
     #[test]
     fn the_earlier_of_limit_and_patience_ends_a_step() {
-        let mut course =
-            course(EndingRules { limit_ms: Some(900), patience_ms: Some(100), ..EndingRules::default() });
+        let mut course = course(EndingRules {
+            limit_ms: Some(900),
+            patience_ms: Some(100),
+            ..EndingRules::default()
+        });
         course.on(50, Input::Task(0, ended(0)));
         assert_eq!(course.on(150, Input::Tick), [Effect::Signal(SIGTERM)]);
         assert_eq!(course.on(150 + GRACE_MS, Input::Tick), [Effect::Signal(SIGKILL)]);

@@ -1,4 +1,5 @@
-//! The environment of a step: the part that it inherits from `srun`, and the part that comes from each machine.
+//! The environment of a step: the part that it inherits from `srun`, and the part that comes from
+//! each machine.
 
 use super::wire::PartSpec;
 use lote_keeper::MARKER;
@@ -47,19 +48,23 @@ fn list(name: &str) -> Vec<String> {
 /// The numbers of cores and GPUs that this process may hand out.
 pub fn own_resources() -> (u32, u32) {
     let visible = if std::env::var_os(CUDA).is_some() { CUDA } else { GPUS };
-    (variable(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0), list(visible).len() as u32)
+    (
+        variable(CORE_COUNT).and_then(|count| count.parse().ok()).unwrap_or(0),
+        list(visible).len() as u32,
+    )
 }
 
 fn is_of_machine(name: &str) -> bool {
     name.starts_with("AZ_BATCH_") || OF_MACHINE.contains(&name)
 }
 
-/// Builds a `Launch` message with these variables, this process's umask and limits, and no tasks yet.
+/// Builds a `Launch` message with these variables, this process's umask and limits, and no tasks
+/// yet.
 pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
     variables.retain(|name, _| {
-        !name
-            .to_str()
-            .is_some_and(|name| is_of_machine(name) || is_of_a_rank(name) || name.starts_with(OF_SRUN))
+        !name.to_str().is_some_and(|name| {
+            is_of_machine(name) || is_of_a_rank(name) || name.starts_with(OF_SRUN)
+        })
     });
     let own = umask(Mode::RWXG | Mode::RWXO);
     umask(own);
@@ -73,7 +78,8 @@ pub fn capture(mut variables: Variables, folder: PathBuf) -> PartSpec {
     }
 }
 
-/// The value of a limit for a step; `None` is as high as each machine allows. Locked memory is passed on only if the job has lowered it.
+/// The value of a limit for a step; `None` is as high as each machine allows. Locked memory is
+/// passed on only if the job has lowered it.
 fn passed_on(limit: Limit) -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(limit.resource());
     if limit == Limit::Memlock && current == maximum { None } else { current }
@@ -92,7 +98,8 @@ pub fn exported(exports: &[String]) -> Variables {
     std::env::vars_os().filter(|(name, _)| passes(name)).chain(set).collect()
 }
 
-/// Applies the process settings of a `Launch` message to this thread, so that the tasks inherit them. Returns the tasks' variables.
+/// Applies the process settings of a `Launch` message to this thread, so that the tasks inherit
+/// them. Returns the tasks' variables.
 pub fn enter(launch: &PartSpec) -> Variables {
     umask(Mode::from_bits_truncate(launch.umask));
     for (limit, wanted) in &launch.limits {
@@ -108,11 +115,16 @@ pub fn enter(launch: &PartSpec) -> Variables {
         );
     }
     let is_own = |name: &OsStr| {
-        name.to_str().is_some_and(|name| is_of_machine(name) || (launch.is_from_outside && is_of_a_job(name)))
+        name.to_str().is_some_and(|name| {
+            is_of_machine(name) || (launch.is_from_outside && is_of_a_job(name))
+        })
     };
     let sent = launch.environment.iter().filter(|(name, _)| !is_own(name)).cloned();
-    let mut all: Variables = sent.chain(std::env::vars_os().filter(|(name, _)| is_own(name))).collect();
-    if let Some(folder) = all.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir()) {
+    let mut all: Variables =
+        sent.chain(std::env::vars_os().filter(|(name, _)| is_own(name))).collect();
+    if let Some(folder) =
+        all.get_mut(OsStr::new("TMPDIR")).filter(|folder| !Path::new(folder).is_dir())
+    {
         *folder = TMPDIR.into();
     }
     if let Some(cores) =
@@ -126,7 +138,8 @@ pub fn enter(launch: &PartSpec) -> Variables {
             .for_each(|core| set.set(core));
         if let Err(error) = sched_setaffinity(None, &set) {
             eprintln!(
-                "srun: warning: the step uses all of the job's cores, because it cannot be bound to {cores}: {error}"
+                "srun: warning: the step uses all of the job's cores, because it cannot be bound \
+                 to {cores}: {error}"
             );
         }
         all.insert(CORES.into(), cores.into());
@@ -136,7 +149,11 @@ pub fn enter(launch: &PartSpec) -> Variables {
 
 fn pick(name: &str, indexes: &[u32]) -> String {
     let all = list(name);
-    indexes.iter().filter_map(|index| all.get(*index as usize).cloned()).collect::<Vec<_>>().join(",")
+    indexes
+        .iter()
+        .filter_map(|index| all.get(*index as usize).cloned())
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// The variables that restrict a task to these GPUs of the job; `None` means all GPUs.
@@ -146,9 +163,14 @@ pub fn of_gpus(indexes: Option<&[u32]>) -> Vec<(&'static str, String)> {
     };
     let mut all = vec![(GPUS, pick(GPUS, indexes)), ("SLURM_STEP_GPUS", pick(GPUS, indexes))];
     if variable(ROCR).is_some() {
-        // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they count from 0.
+        // HIP applies the other two variables after AMD's variable has filtered the GPUs, so they
+        // count from 0.
         let from_zero: Vec<String> = (0..indexes.len()).map(|index| index.to_string()).collect();
-        all.extend([(ROCR, pick(ROCR, indexes)), (HIP, from_zero.join(",")), (CUDA, from_zero.join(","))]);
+        all.extend([
+            (ROCR, pick(ROCR, indexes)),
+            (HIP, from_zero.join(",")),
+            (CUDA, from_zero.join(",")),
+        ]);
     } else {
         all.push((CUDA, pick(if variable(CUDA).is_some() { CUDA } else { GPUS }, indexes)));
     }

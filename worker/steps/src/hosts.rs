@@ -1,7 +1,8 @@
-//! Multi-host jobs: each host runs an agent that starts the tasks of steps there, and the first host knows the agents' addresses.
+//! Multi-host jobs: each host runs an agent that starts the tasks of steps there, and the first
+//! host knows the agents' addresses.
 //!
-//! `lote slurm gather` is the coordination command of such a job's task (`docs/development/decisions/0016`). Its background processes live
-//! until the task ends.
+//! `lote slurm gather` is the coordination command of such a job's task
+//! (`docs/development/decisions/0016`). Its background processes live until the task ends.
 
 mod agent;
 mod handshake;
@@ -32,7 +33,9 @@ pub struct JobHost {
 
 /// The name by which the cluster knows this machine.
 pub fn own_name() -> String {
-    let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    let own = || {
+        std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+    };
     std::env::var("LOTE_HOST").unwrap_or_else(|_| own())
 }
 
@@ -42,7 +45,9 @@ pub fn main(name: &str, words: &[String]) -> Option<ExitCode> {
         GATHER => gather(),
         AGENT => inherited_listener().and_then(|listener| agent::serve(&listener)),
         HOLD_MEETING => inherited_listener().and_then(|listener| meeting::hold(&listener)),
-        ATTEND_MEETING => words.concat().parse().context("the agent's port").and_then(meeting::attend),
+        ATTEND_MEETING => {
+            words.concat().parse().context("the agent's port").and_then(meeting::attend)
+        }
         crate::part::RESTARTED => crate::part::main_restarted(),
         "part" => crate::part::main(words.first().map(String::as_str)),
         _ => return None,

@@ -27,18 +27,26 @@ pub struct EnclosingJob {
 }
 
 impl EnclosingJob {
-    /// Finds the enclosing job. Any Lote task counts, because scripts that were not submitted with `sbatch` also call `srun`.
+    /// Finds the enclosing job. Any Lote task counts, because scripts that were not submitted with
+    /// `sbatch` also call `srun`.
     pub fn find(user: String) -> anyhow::Result<Option<EnclosingJob>> {
         let id = variable("SLURM_JOB_ID").or_else(|| variable("AZ_BATCH_JOB_ID"));
-        let Some((directory, id)) = variable(DIRECTORY).map(PathBuf::from).zip(id) else { return Ok(None) };
+        let Some((directory, id)) = variable(DIRECTORY).map(PathBuf::from).zip(id) else {
+            return Ok(None);
+        };
 
-        let of_machine = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-        let cores =
-            variable("SLURM_CPUS_ON_NODE").and_then(|cores| cores.parse().ok()).unwrap_or_else(of_machine);
+        let of_machine =
+            || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let cores = variable("SLURM_CPUS_ON_NODE")
+            .and_then(|cores| cores.parse().ok())
+            .unwrap_or_else(of_machine);
         let members = hosts::members()?;
         // A node of an Azure size has no cores of its own, so assume this machine's core count.
-        let first_cores =
-            members.first().map(|first| first.node.cores).filter(|cores| *cores > 0).unwrap_or(cores);
+        let first_cores = members
+            .first()
+            .map(|first| first.node.cores)
+            .filter(|cores| *cores > 0)
+            .unwrap_or(cores);
         let others = members.iter().skip(1).map(|member| match member.node.cores {
             0 => JobNode { cores, ..member.node.clone() },
             _ => member.node.clone(),
@@ -50,10 +58,14 @@ impl EnclosingJob {
             name: variable("SLURM_JOB_NAME").unwrap_or_else(|| id.clone()),
             user,
             address: addresses.split(';').next().unwrap_or_default().to_owned(),
-            nodes: [JobNode { host: hosts::own_name(), cores: first_cores, gpus: own_resources().1 }]
-                .into_iter()
-                .chain(others)
-                .collect(),
+            nodes: [JobNode {
+                host: hosts::own_name(),
+                cores: first_cores,
+                gpus: own_resources().1,
+            }]
+            .into_iter()
+            .chain(others)
+            .collect(),
             agents: members.iter().map(|member| member.agent).collect(),
             directory,
             id,
@@ -62,6 +74,9 @@ impl EnclosingJob {
 
     pub fn has_id(&self, id: &str) -> bool {
         self.id == id
-            || self.array.as_ref().is_some_and(|(job, index)| job == id || format!("{job}_{index}") == id)
+            || self
+                .array
+                .as_ref()
+                .is_some_and(|(job, index)| job == id || format!("{job}_{index}") == id)
     }
 }

@@ -1,4 +1,5 @@
-//! Connects `srun` with the parts of its step (one per machine), and carries out the decisions of the [`StepCourse`] state machine.
+//! Connects `srun` with the parts of its step (one per machine), and carries out the decisions of
+//! the [`StepCourse`] state machine.
 
 use super::course::{Effect, Input, SignalSender, StepCourse};
 use super::mpi::{MpiExchange, MpiReply};
@@ -19,7 +20,8 @@ use tokio::time::Instant;
 
 const EVENTS_MAX: usize = 1_024;
 
-/// A part (the step's task runner on one machine) that is connected and waits for its `Launch` message.
+/// A part (the step's task runner on one machine) that is connected and waits for its `Launch`
+/// message.
 pub struct ConnectedPart {
     pub host: String,
     pub is_local: bool,
@@ -47,8 +49,10 @@ impl Launcher {
         let Launcher { mut course, signals, signal_pipe, outputs } = self;
         let mut exchange =
             connected.first().and_then(|part| part.launch.world.as_ref()).map(MpiExchange::new);
-        let has_terminal =
-            connected.iter().flat_map(|part| &part.launch.tasks).any(|task| task.terminal.is_some());
+        let has_terminal = connected
+            .iter()
+            .flat_map(|part| &part.launch.tasks)
+            .any(|task| task.terminal.is_some());
         let raw = has_terminal.then(RawMode::enter).transpose().map_err(io::Error::other)?;
         let line_end = if raw.is_some() { "\r\n" } else { "\n" };
 
@@ -92,14 +96,17 @@ fn start_parts(
     let mut parts = Vec::new();
     let mut readers = Vec::new();
 
-    for (index, ConnectedPart { host, is_local, socket, launch }) in connected.into_iter().enumerate() {
+    for (index, ConnectedPart { host, is_local, socket, launch }) in
+        connected.into_iter().enumerate()
+    {
         let (outbox, messages) = wire::split(socket)?;
         let (taken, is_taken) = sync_channel(1);
         if launch.tasks.iter().any(|task| task.input == StreamRoute::Launcher) {
             readers.push((Arc::clone(&outbox), is_taken));
         }
 
-        let listener = Listener { index, host, events: events.clone(), taken, outputs: Arc::clone(&outputs) };
+        let listener =
+            Listener { index, host, events: events.clone(), taken, outputs: Arc::clone(&outputs) };
         thread::Builder::new().spawn(move || listener.run(messages))?;
         outbox.send(ToPart::Launch(Box::new(launch)));
         parts.push(RunningPart { outbox, is_local });
@@ -109,7 +116,8 @@ fn start_parts(
     Ok(parts)
 }
 
-/// Passes an event on to the parts or to MPI. Returns the input for the step's course, if the event has one.
+/// Passes an event on to the parts or to MPI. Returns the input for the step's course, if the event
+/// has one.
 fn route(event: Event, parts: &[RunningPart], exchange: Option<&mut MpiExchange>) -> Option<Input> {
     match event {
         Event::Course(input) => Some(input),
@@ -142,23 +150,29 @@ fn route(event: Event, parts: &[RunningPart], exchange: Option<&mut MpiExchange>
 
 fn carry_out(effect: Effect, parts: &[RunningPart], line_end: &str) {
     match effect {
-        Effect::Signal(signal) => parts.iter().for_each(|part| part.outbox.send(ToPart::Signal(signal))),
+        Effect::Signal(signal) => {
+            parts.iter().for_each(|part| part.outbox.send(ToPart::Signal(signal)))
+        }
         Effect::SignalOthers(signal) => {
             let others = parts.iter().filter(|part| !part.is_local);
             others.for_each(|part| part.outbox.send(ToPart::Signal(signal)));
         }
         // Write the line in one call, because tasks write to the same file.
-        Effect::Say(text) => _ = io::stderr().write_all(format!("srun: {text}{line_end}").as_bytes()),
+        Effect::Say(text) => {
+            _ = io::stderr().write_all(format!("srun: {text}{line_end}").as_bytes())
+        }
     }
 }
 
 /// The size of the terminal that is our standard input.
 pub fn terminal_size() -> Option<TerminalSize> {
-    LocalTerminal::look().ok().map(|LocalTerminal { rows, columns, .. }| TerminalSize { rows, columns })
+    LocalTerminal::look()
+        .ok()
+        .map(|LocalTerminal { rows, columns, .. }| TerminalSize { rows, columns })
 }
 
-/// Reads the messages from one machine of the step. The listener writes the tasks' output itself, so that a slow reader of that output
-/// delays no signal.
+/// Reads the messages from one machine of the step. The listener writes the tasks' output itself,
+/// so that a slow reader of that output delays no signal.
 struct Listener {
     index: usize,
     host: String,
@@ -173,7 +187,10 @@ impl Listener {
         loop {
             match messages.next() {
                 None => {
-                    break tell(Input::Fault(format!("{}: the connection to its tasks is lost", self.host)));
+                    break tell(Input::Fault(format!(
+                        "{}: the connection to its tasks is lost",
+                        self.host
+                    )));
                 }
                 Some(FromPart::Done) => break,
                 Some(FromPart::InputTaken) => drop(self.taken.try_send(())),
@@ -183,7 +200,9 @@ impl Listener {
                         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                             tell(Input::Signal(libc::SIGTERM, SignalSender::Process))
                         }
-                        Err(error) => tell(Input::Fault(format!("the output cannot be written: {error}"))),
+                        Err(error) => {
+                            tell(Input::Fault(format!("the output cannot be written: {error}")))
+                        }
                         Ok(()) => {}
                     }
                 }
@@ -203,7 +222,11 @@ fn send_input(mut readers: Vec<(Arc<Outbox<ToPart>>, Receiver<()>)>) {
     }
 }
 
-fn listen_for_signals(signals: Signals, pipe: Option<File>, events: &SyncSender<Event>) -> io::Result<()> {
+fn listen_for_signals(
+    signals: Signals,
+    pipe: Option<File>,
+    events: &SyncSender<Event>,
+) -> io::Result<()> {
     let of_processes = events.clone();
     let keeper = keeper();
     thread::Builder::new().spawn(move || {
@@ -219,15 +242,18 @@ fn listen_for_signals(signals: Signals, pipe: Option<File>, events: &SyncSender<
 
     let of_cluster = events.clone();
     thread::Builder::new().spawn(move || {
-        for signal in pipe.into_iter().flat_map(|pipe| io::BufReader::new(pipe).bytes()).map_while(Result::ok)
+        for signal in
+            pipe.into_iter().flat_map(|pipe| io::BufReader::new(pipe).bytes()).map_while(Result::ok)
         {
-            let _ = of_cluster.send(Event::Course(Input::Signal(signal.into(), SignalSender::Cluster)));
+            let _ =
+                of_cluster.send(Event::Course(Input::Signal(signal.into(), SignalSender::Cluster)));
         }
     })?;
     Ok(())
 }
 
-/// The nearest ancestor process that runs `lote keeper`. It may be invisible from inside a container.
+/// The nearest ancestor process that runs `lote keeper`. It may be invisible from inside a
+/// container.
 fn keeper() -> Option<i32> {
     let parent = |process: &i32| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;
@@ -235,7 +261,8 @@ fn keeper() -> Option<i32> {
     };
     let is_keeper = |process: &i32| {
         let words = std::fs::read(format!("/proc/{process}/cmdline"));
-        // With `hidepid` the `lote keeper` process is the first ancestor that belongs to another user.
+        // With `hidepid` the `lote keeper` process is the first ancestor that belongs to another
+        // user.
         words.map_or(true, |words| words.split(|byte| *byte == 0).nth(1) == Some(b"keeper"))
     };
     std::iter::successors(Some(std::process::id().cast_signed()), parent)

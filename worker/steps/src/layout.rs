@@ -51,16 +51,23 @@ pub enum Distribution {
 impl FromStr for Distribution {
     type Err = String;
 
-    /// Parses only the first level of `--distribution`, which is for nodes. The levels for sockets and cores affect only speed.
+    /// Parses only the first level of `--distribution`, which is for nodes. The levels for sockets
+    /// and cores affect only speed.
     fn from_str(text: &str) -> Result<Distribution, String> {
         match text.to_lowercase().split([':', ',']).next().unwrap_or_default() {
             "" | "*" | "block" | "pack" | "nopack" => Some(Distribution::Block),
             "cyclic" => Some(Distribution::Plane(NonZeroU32::MIN)),
             "arbitrary" => Some(Distribution::Arbitrary),
-            other => other.strip_prefix("plane=").and_then(|size| size.parse().ok()).map(Distribution::Plane),
+            other => other
+                .strip_prefix("plane=")
+                .and_then(|size| size.parse().ok())
+                .map(Distribution::Plane),
         }
         .ok_or_else(|| {
-            format!("Invalid --distribution specification: {text}; write block, cyclic, plane=N or arbitrary")
+            format!(
+                "Invalid --distribution specification: {text}; write block, cyclic, plane=N or \
+                 arbitrary"
+            )
         })
     }
 }
@@ -124,7 +131,9 @@ impl StepDemand {
         let parts = self.parts(nodes, &mut candidates)?;
         let counts = counts(&parts);
         if let Some(count) = counts.iter().find(|count| **count > TASKS_PER_NODE_MAX) {
-            return Err(format!("{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"));
+            return Err(format!(
+                "{count} tasks on one node; a step has at most {TASKS_PER_NODE_MAX}"
+            ));
         }
         let most_cores = candidates.iter().map(|node| nodes[*node].cores).max().unwrap_or(0);
         let need = |(part, tasks): (usize, &u32)| {
@@ -134,7 +143,8 @@ impl StepDemand {
                 GpuDemand::PerNode(each) => each,
                 GpuDemand::PerTask(each) => each.saturating_mul(*tasks),
             };
-            let usual = self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
+            let usual =
+                self.job_cores_per_task.filter(|each| each.saturating_mul(*tasks) <= most_cores);
             let cores = self.cores_per_task.or(usual).unwrap_or(1).saturating_mul(*tasks);
             let cores = cores.max(self.cores_per_gpu.unwrap_or(0).saturating_mul(gpus));
             Need { cores: if self.overcommits || self.overlaps { 0 } else { cores }, gpus }
@@ -146,7 +156,8 @@ impl StepDemand {
             let wanted = shape.needs.iter().map(|need| need.gpus).max().unwrap_or(0);
             let has = shape.candidates.iter().map(|node| nodes[*node].gpus).min().unwrap_or(0);
             return Err(format!(
-                "Invalid generic resource (gres) specification: {wanted} GPUs on a node where the job has {has}"
+                "Invalid generic resource (gres) specification: {wanted} GPUs on a node where the \
+                 job has {has}"
             ));
         }
         Ok(shape)
@@ -155,8 +166,8 @@ impl StepDemand {
     fn candidates(&self, nodes: &[JobNode]) -> Result<Vec<usize>, String> {
         let mut named = Vec::new();
         for host in &self.hosts {
-            let node =
-                index_of(nodes, host).ok_or_else(|| format!("{NO_NODES}: {host} is not of this job"))?;
+            let node = index_of(nodes, host)
+                .ok_or_else(|| format!("{NO_NODES}: {host} is not of this job"))?;
             if !named.contains(&node) {
                 named.push(node);
             }
@@ -181,8 +192,12 @@ impl StepDemand {
             Distribution::Plane(size) => size.get(),
         };
         let filled = self.tasks.zip(self.tasks_per_node).map(|(tasks, each)| tasks.div_ceil(each));
-        let mut width =
-            self.nodes.map(|(_, most)| most).or(filled).unwrap_or(u32::MAX).min(candidates.len() as u32);
+        let mut width = self
+            .nodes
+            .map(|(_, most)| most)
+            .or(filled)
+            .unwrap_or(u32::MAX)
+            .min(candidates.len() as u32);
         let gpus = match self.gpus {
             GpuDemand::Total(all @ 1..) => {
                 width = width.min(all);
@@ -210,7 +225,8 @@ impl StepDemand {
         Ok(parts)
     }
 
-    /// Divides the tasks among `width` nodes: evenly if enough candidates have the cores for that, and else by the cores of the largest.
+    /// Divides the tasks among `width` nodes: evenly if enough candidates have the cores for that,
+    /// and else by the cores of the largest.
     fn tasks_of_parts(
         &self,
         nodes: &[JobNode],
@@ -218,8 +234,9 @@ impl StepDemand {
         tasks: u32,
         width: u32,
     ) -> Vec<u32> {
-        let room =
-            |node: &usize| nodes[*node].cores / self.cores_per_task.or(self.job_cores_per_task).unwrap_or(1);
+        let room = |node: &usize| {
+            nodes[*node].cores / self.cores_per_task.or(self.job_cores_per_task).unwrap_or(1)
+        };
         let is_large = |node: &usize| room(node) >= tasks.div_ceil(width);
         if candidates.iter().filter(|node| is_large(node)).count() >= width as usize {
             candidates.retain(is_large);
@@ -241,7 +258,8 @@ impl StepDemand {
     }
 
     fn listed_parts(&self, nodes: &[JobNode], candidates: &[usize]) -> Result<Vec<u32>, String> {
-        let part = |host: &String| Some(candidates.binary_search(&index_of(nodes, host)?).ok()? as u32);
+        let part =
+            |host: &String| Some(candidates.binary_search(&index_of(nodes, host)?).ok()? as u32);
         let parts: Vec<u32> = self.hosts.iter().filter_map(part).collect();
         if !parts.is_empty() && self.tasks.is_none_or(|tasks| tasks as usize == parts.len()) {
             Ok(parts)
@@ -255,9 +273,17 @@ impl StepDemand {
         (self.gpus != GpuDemand::Shared || !claim.gpus.is_empty()).then(|| claim.gpus.clone())
     }
 
-    /// The GPUs that the task with the index `local` on this node may use; `None` means all of the job's GPUs.
-    pub fn gpus_of_task(&self, node: &JobNode, claim: &NodeClaim, local: usize) -> Option<Vec<u32>> {
-        let Some(GpuBinding { tasks, gpus }) = self.binding else { return self.gpus_of_part(claim) };
+    /// The GPUs that the task with the index `local` on this node may use; `None` means all of the
+    /// job's GPUs.
+    pub fn gpus_of_task(
+        &self,
+        node: &JobNode,
+        claim: &NodeClaim,
+        local: usize,
+    ) -> Option<Vec<u32>> {
+        let Some(GpuBinding { tasks, gpus }) = self.binding else {
+            return self.gpus_of_part(claim);
+        };
         let all = self.gpus_of_part(claim).unwrap_or_else(|| (0..node.gpus).collect());
         let each = all.len().min(gpus as usize);
         Some(all.iter().cycle().skip(local / tasks as usize * each).take(each).copied().collect())
@@ -276,12 +302,14 @@ pub fn counts(parts: &[u32]) -> Vec<u32> {
 }
 
 impl StepShape {
-    /// Claims resources for each part on the least busy nodes; `None` if other steps leave too few free.
+    /// Claims resources for each part on the least busy nodes; `None` if other steps leave too few
+    /// free.
     pub fn place(&self, nodes: &[JobNode], taken: &[NodeClaim]) -> Option<Vec<NodeClaim>> {
         let on = |node: usize| taken.iter().filter(move |claim| claim.node == node);
         let claim = |node: usize, need: &Need| {
             let free = |all: u32, count: u32, of: fn(&NodeClaim) -> &Vec<u32>| {
-                let free = (0..all).filter(|index| on(node).all(|claim| !of(claim).contains(index)));
+                let free =
+                    (0..all).filter(|index| on(node).all(|claim| !of(claim).contains(index)));
                 Some(free.take(count as usize).collect::<Vec<u32>>())
                     .filter(|free| free.len() == count as usize)
             };
@@ -317,7 +345,11 @@ mod tests {
         ] {
             let shape = demand.shape(&nodes).unwrap();
             let chosen = shape.place(&nodes, &[]).unwrap().into_iter().map(|claim| claim.node);
-            assert_eq!(chosen.zip(counts(&shape.parts)).collect::<Vec<_>>(), expected, "{demand:?}");
+            assert_eq!(
+                chosen.zip(counts(&shape.parts)).collect::<Vec<_>>(),
+                expected,
+                "{demand:?}"
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The files that the steps of a job share on its first machine: their numbers, claims, records and signal pipes.
+//! The files that the steps of a job share on its first machine: their numbers, claims, records and
+//! signal pipes.
 //!
-//! A step locks the file that lists its claims (reserved cores and GPUs). The kernel releases the lock however the step ends, which frees
-//! the cores and GPUs.
+//! A step locks the file that lists its claims (reserved cores and GPUs). The kernel releases the
+//! lock however the step ends, which frees the cores and GPUs.
 
 use super::layout::{JobNode, NodeClaim, StepShape};
 use lote_shared::spec::slurm::steps::{self, StepRecord};
@@ -17,7 +18,8 @@ use tokio::time::Instant;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const CLAIMS: &str = "claims";
 
-/// A running step's registration in the files that the job's steps share. It lasts until this value is dropped.
+/// A running step's registration in the files that the job's steps share. It lasts until this value
+/// is dropped.
 #[derive(Debug)]
 pub struct LedgerEntry {
     pub number: u64,
@@ -27,7 +29,8 @@ pub struct LedgerEntry {
 }
 
 impl LedgerEntry {
-    /// Waits for free resources, unless the step may overlap other steps. Returns `None` if `patience` runs out.
+    /// Waits for free resources, unless the step may overlap other steps. Returns `None` if
+    /// `patience` runs out.
     pub fn take(
         task_directory: &Path,
         (shape, nodes): (&StepShape, &[JobNode]),
@@ -37,7 +40,8 @@ impl LedgerEntry {
         let folder = task_directory.join(steps::FOLDER);
         let begun = Instant::now();
         fs::create_dir_all(&folder)?;
-        // A loop may start thousands of identical steps, so only one step polls for resources while the rest sleep.
+        // A loop may start thousands of identical steps, so only one step polls for resources while
+        // the rest sleep.
         let mut hasher = DefaultHasher::new();
         shape.hash(&mut hasher);
         let queue = folder.join(format!("{:x}.queue", hasher.finish()));
@@ -48,8 +52,12 @@ impl LedgerEntry {
             if let Some(claims) = shape.place(nodes, &taken) {
                 let number: u64 = io::read_to_string(&counter)?.trim().parse().unwrap_or(0);
                 counter.write_all_at((number + 1).to_string().as_bytes(), 0)?;
-                let mut entry =
-                    LedgerEntry { number, claims, task_directory: task_directory.to_owned(), lock: None };
+                let mut entry = LedgerEntry {
+                    number,
+                    claims,
+                    task_directory: task_directory.to_owned(),
+                    lock: None,
+                };
                 if !overlaps {
                     let path = folder.join(format!("{number}.{CLAIMS}"));
                     let mut file = locked(&path)?;
@@ -66,7 +74,8 @@ impl LedgerEntry {
         }
     }
 
-    /// Makes the pipe of [`steps::signal_pipe`]. It is open for writing too, so that reading never ends.
+    /// Makes the pipe of [`steps::signal_pipe`]. It is open for writing too, so that reading never
+    /// ends.
     pub fn signal_pipe(&self) -> io::Result<File> {
         let path = self.task_directory.join(steps::signal_pipe(self.number));
         mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
@@ -74,8 +83,10 @@ impl LedgerEntry {
     }
 
     pub fn record(&self, record: &StepRecord) -> io::Result<()> {
-        let mut log =
-            OpenOptions::new().append(true).create(true).open(self.task_directory.join(steps::LOG))?;
+        let mut log = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .open(self.task_directory.join(steps::LOG))?;
         log.write_all((serde_json::to_string(record)? + "\n").as_bytes())
     }
 }
@@ -105,7 +116,9 @@ fn taken(folder: &Path) -> io::Result<Vec<NodeClaim>> {
         }
         match File::open(&path) {
             Ok(file) if file.try_lock().is_ok() => drop(fs::remove_file(path)),
-            Ok(file) => all.extend(serde_json::from_reader::<_, Vec<NodeClaim>>(io::BufReader::new(file))?),
+            Ok(file) => {
+                all.extend(serde_json::from_reader::<_, Vec<NodeClaim>>(io::BufReader::new(file))?)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -124,7 +137,8 @@ mod tests {
         let nodes = [JobNode { cores: 2, ..JobNode::default() }];
         let shape = StepDemand::default().shape(&nodes).unwrap();
         let take = |overlaps| {
-            LedgerEntry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO)).unwrap()
+            LedgerEntry::take(folder.path(), (&shape, &nodes), overlaps, Some(Duration::ZERO))
+                .unwrap()
         };
         let _first = take(false).unwrap();
         let mut second = take(false).unwrap();

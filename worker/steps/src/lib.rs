@@ -1,4 +1,5 @@
-//! A step: a program that `srun` runs as several tasks, on the cores and GPUs of its job. No coordinator takes part.
+//! A step: a program that `srun` runs as several tasks, on the cores and GPUs of its job. No
+//! coordinator takes part.
 //!
 //! ```text
 //! layout ─► ledger ─► plan ─► launcher ◄─ wire ─► part on each machine ─► tasks
@@ -33,13 +34,19 @@ use request::StepRequest;
 use std::os::unix::net::UnixStream;
 use sys::Signals;
 
-/// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of the file of `--multi-prog`.
-pub fn run(request: &StepRequest, multi_prog: Option<&str>, job: &EnclosingJob) -> anyhow::Result<u8> {
+/// Runs a step from the job's first machine, and returns its exit code. `multi_prog` is the text of
+/// the file of `--multi-prog`.
+pub fn run(
+    request: &StepRequest,
+    multi_prog: Option<&str>,
+    job: &EnclosingJob,
+) -> anyhow::Result<u8> {
     let refused = |why: &str| anyhow!("Unable to create step for job {}: {why}", job.id);
     let shape = request.demand.shape(&job.nodes).map_err(|why| refused(&why))?;
     if shape.lacks_cores {
         eprintln!(
-            "srun: warning: the step asks for more cores than job {} has, so its tasks share them; add --overcommit if you intend this",
+            "srun: warning: the step asks for more cores than job {} has, so its tasks share \
+             them; add --overcommit if you intend this",
             job.id
         );
     }
@@ -49,8 +56,12 @@ pub fn run(request: &StepRequest, multi_prog: Option<&str>, job: &EnclosingJob) 
     let commands = programs::of_ranks(request, multi_prog, shape.parts.len(), &folder)?;
 
     let in_ledger = || format!("keeping the job's steps in {}", job.directory.display());
-    let entry =
-        LedgerEntry::take(&job.directory, (&shape, &job.nodes), request.demand.overlaps, request.patience);
+    let entry = LedgerEntry::take(
+        &job.directory,
+        (&shape, &job.nodes),
+        request.demand.overlaps,
+        request.patience,
+    );
     let entry = entry
         .with_context(in_ledger)?
         .ok_or_else(|| refused("Requested nodes are busy; --overlap shares them"))?;
@@ -83,7 +94,9 @@ pub fn run(request: &StepRequest, multi_prog: Option<&str>, job: &EnclosingJob) 
         outputs: [output(false)?, output(true)?],
     };
 
-    let parts = (0..entry.claims.len() as u32).map(|part| connect(&plan, part)).collect::<Result<_, _>>()?;
+    let parts = (0..entry.claims.len() as u32)
+        .map(|part| connect(&plan, part))
+        .collect::<Result<_, _>>()?;
     let record = plan.record();
     entry.record(&record).with_context(in_ledger)?;
     let course = launcher.run(parts).context("starting the step")?;
@@ -113,7 +126,8 @@ fn connect(plan: &StepPlan<'_>, part: u32) -> anyhow::Result<ConnectedPart> {
         std::thread::Builder::new().spawn(move || part::serve(theirs.into()))?;
         ours.into()
     } else {
-        hosts::connect(plan.job.agents[node], &launch).with_context(|| format!("reaching {host}"))?
+        hosts::connect(plan.job.agents[node], &launch)
+            .with_context(|| format!("reaching {host}"))?
     };
     Ok(ConnectedPart { host, is_local: node == 0, socket, launch })
 }

@@ -1,4 +1,5 @@
-//! Connects a step's tasks into one MPI program. Each task is offered both protocols (`pmi`, `pmix`), and its MPI library chooses.
+//! Connects a step's tasks into one MPI program. Each task is offered both protocols (`pmi`,
+//! `pmix`), and its MPI library chooses.
 
 pub mod library;
 pub mod pmi;
@@ -9,8 +10,8 @@ use library::PmixLack;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A part reports its [`PmixLack`] as a PMI line of this rank. The launcher of an earlier release ignores that line, but would take a new
-/// kind of message for a lost connection.
+/// A part reports its [`PmixLack`] as a PMI line of this rank. The launcher of an earlier release
+/// ignores that line, but would take a new kind of message for a lost connection.
 const NO_RANK: u32 = u32::MAX;
 
 /// The message with which a part reports that it cannot serve PMIx.
@@ -67,9 +68,10 @@ impl MpiExchange {
         match message {
             FromPart::Pmi { rank, line } if (rank as usize) < self.parts.len() => {
                 let reply = |effect| match effect {
-                    pmi::Effect::Answer(rank, line) => {
-                        MpiReply::ToPart(self.parts[rank as usize] as usize, ToPart::Pmi { rank, line })
-                    }
+                    pmi::Effect::Answer(rank, line) => MpiReply::ToPart(
+                        self.parts[rank as usize] as usize,
+                        ToPart::Pmi { rank, line },
+                    ),
                     pmi::Effect::Joined => MpiReply::Task(rank, TaskEvent::Joined),
                     pmi::Effect::Finalized => MpiReply::Task(rank, TaskEvent::Finalized),
                     pmi::Effect::Abort(code) => MpiReply::Task(rank, aborted(code)),
@@ -88,14 +90,16 @@ impl MpiExchange {
 
     fn enter_fence(&mut self, from: usize, Fence { ranks, data }: Fence) -> Vec<MpiReply> {
         self.fences.entry((ranks.clone(), from)).or_default().push_back(data);
-        let meant =
-            (0..).zip(&self.parts).filter(|(rank, _)| ranks.is_empty() || ranks.binary_search(rank).is_ok());
+        let meant = (0..)
+            .zip(&self.parts)
+            .filter(|(rank, _)| ranks.is_empty() || ranks.binary_search(rank).is_ok());
         let parts: BTreeSet<usize> = meant.map(|(_, part)| *part as usize).collect();
         let keys: Vec<_> = parts.iter().map(|part| (ranks.clone(), *part)).collect();
         if !keys.iter().all(|key| self.fences.contains_key(key)) {
             return Vec::new();
         }
-        let data = keys.iter().filter_map(|key| self.fences.get_mut(key)?.pop_front()).flatten().collect();
+        let data =
+            keys.iter().filter_map(|key| self.fences.get_mut(key)?.pop_front()).flatten().collect();
         self.fences.retain(|_, open| !open.is_empty());
         let whole = Fence { ranks, data };
         parts.into_iter().map(|part| MpiReply::ToPart(part, ToPart::Fence(whole.clone()))).collect()

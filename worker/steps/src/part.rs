@@ -1,4 +1,5 @@
-//! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and as `lote slurm part` elsewhere.
+//! Runs the tasks that a step has on one machine: in `srun` itself on the job's first machine, and
+//! as `lote slurm part` elsewhere.
 
 use super::environment::{self, Variables};
 use super::mpi::library::{self, PmixLack, SEARCH_PATH};
@@ -35,10 +36,11 @@ const FILES_PER_TASK: u64 = 8;
 const KILLED: u8 = 128 + 9;
 const MARK_WITHIN: Duration = Duration::from_millis(300);
 
-/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash, the command accepts only the `Launch` message
-/// that has this hash.
+/// `lote slurm part [HASH]`, whose standard input is the socket to the launcher. With a hash, the
+/// command accepts only the `Launch` message that has this hash.
 pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
-    // The signal that ends a job must not end this process, which carries the last output of the tasks.
+    // The signal that ends a job must not end this process, which carries the last output of the
+    // tasks.
     Signals::hold();
     let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let launch = read_launch(&mut socket)?;
@@ -46,16 +48,20 @@ pub fn main(hash: Option<&str>) -> anyhow::Result<()> {
         ensure!(launch.hash()? == hash, "the step was changed on its way");
     }
 
-    let search_path =
-        launch.environment.iter().find(|(name, _)| name == SEARCH_PATH).map(|(_, value)| value.clone());
+    let search_path = launch
+        .environment
+        .iter()
+        .find(|(name, _)| name == SEARCH_PATH)
+        .map(|(_, value)| value.clone());
     if launch.world.is_some() && search_path != std::env::var_os(SEARCH_PATH) {
         return restart(launch, &search_path.unwrap_or_default());
     }
     run(&launch, socket.into())
 }
 
-/// Replaces this process by one with the step's library path, where a module's `libpmix` finds the libraries that it needs. The loader
-/// reads that path only at a program's start. The step is handed over in place of standard output, which a part does not use.
+/// Replaces this process by one with the step's library path, where a module's `libpmix` finds the
+/// libraries that it needs. The loader reads that path only at a program's start. The step is
+/// handed over in place of standard output, which a part does not use.
 fn restart(launch: Box<PartSpec>, search_path: &OsStr) -> anyhow::Result<()> {
     let mut saved = File::from(memfd_create("step", MemfdFlags::CLOEXEC)?);
     write_frame(&mut saved, &[ToPart::Launch(launch)])?;
@@ -90,15 +96,18 @@ fn read_launch(from: &mut File) -> anyhow::Result<Box<PartSpec>> {
     }
 }
 
-/// Runs the step's tasks. Returns when the launcher has closed the connection and the tasks have ended.
+/// Runs the step's tasks. Returns when the launcher has closed the connection and the tasks have
+/// ended.
 fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
     let (launcher, messages) = wire::split(socket)?;
     let mut starter = Starter::new(launch, &launcher);
     for task in &launch.tasks {
         if let Err(error) = starter.start(task) {
             // As in Slurm, the exit code is the errno value.
-            let code =
-                error.downcast_ref().and_then(io::Error::raw_os_error).and_then(|code| code.try_into().ok());
+            let code = error
+                .downcast_ref()
+                .and_then(io::Error::raw_os_error)
+                .and_then(|code| code.try_into().ok());
             launcher.send(FromPart::Task(
                 task.rank,
                 TaskEvent::NotStarted(code.unwrap_or(1), format!("{error:#}")),
@@ -106,7 +115,8 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
         }
     }
 
-    let Tasks { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } = starter.tasks;
+    let Tasks { groups, waiters, copiers, readers, pmi, terminal, have_ended, pmix_folder } =
+        starter.tasks;
     let input = streams::feed(readers, Arc::clone(&launcher))?;
     let signal = {
         // Stop signalling once all tasks have ended, because their process group ids may be reused.
@@ -133,7 +143,8 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
         drop(done);
     })?;
 
-    // Ignore failures here: they mean that a task has ended, which is reported to the launcher anyway.
+    // Ignore failures here: they mean that a task has ended, which is reported to the launcher
+    // anyway.
     for message in messages {
         match message {
             ToPart::Launch(_) => {}
@@ -155,8 +166,8 @@ fn run(launch: &PartSpec, socket: OwnedFd) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the out-of-memory marker that the keeper writes. After a kill by the kernel, the marker appears a moment
-/// later.
+/// Reads the out-of-memory marker that the keeper writes. After a kill by the kernel, the marker
+/// appears a moment later.
 fn over_memory() -> Option<OverMemory> {
     thread::sleep(MARK_WITHIN);
     let mark = PathBuf::from(environment::variable(super::job::DIRECTORY)?).join(OverMemory::FILE);
@@ -209,20 +220,30 @@ impl<'a> Starter<'a> {
 
     fn start_pmix(&mut self, world: &MpiWorld) -> Result<(), PmixLack> {
         let variable = |name: &str| self.variables.get(OsStr::new(name)).map(PathBuf::from);
-        let folder =
-            variable(super::job::DIRECTORY).unwrap_or_default().join(steps::FOLDER).join(&world.name);
+        let folder = variable(super::job::DIRECTORY)
+            .unwrap_or_default()
+            .join(steps::FOLDER)
+            .join(&world.name);
         let programs: Vec<PathBuf> =
             self.launch.tasks.iter().filter_map(|task| task.program.clone()).collect();
         let library = match library::find(variable, &programs) {
             // Unlike a machine without any MPI, this deserves a warning.
-            Err(PmixLack::Missing) if world.parts.len() > 1 && library::has_open_mpi(variable, &programs) => {
-                return Err(PmixLack::Broken("it is not found, although Open MPI is installed".to_owned()));
+            Err(PmixLack::Missing)
+                if world.parts.len() > 1 && library::has_open_mpi(variable, &programs) =>
+            {
+                return Err(PmixLack::Broken(
+                    "it is not found, although Open MPI is installed".to_owned(),
+                ));
             }
             found => found?,
         };
 
-        let server =
-            pmix::Server::start(library, world, self.tasks.pmix_folder.insert(folder), self.launcher);
+        let server = pmix::Server::start(
+            library,
+            world,
+            self.tasks.pmix_folder.insert(folder),
+            self.launcher,
+        );
         self.pmix = Some(server.map_err(|error| PmixLack::Broken(format!("{error:#}")))?);
         Ok(())
     }
@@ -230,15 +251,28 @@ impl<'a> Starter<'a> {
     fn start(&mut self, task: &RankSpec) -> anyhow::Result<()> {
         let folder = &self.launch.folder;
         let rank = task.rank;
-        ensure!(folder.is_dir(), "this machine has no folder {}; --chdir names another", folder.display());
-        let Some((name, arguments)) = task.command.split_first() else { bail!("the task has no command") };
+        ensure!(
+            folder.is_dir(),
+            "this machine has no folder {}; --chdir names another",
+            folder.display()
+        );
+        let Some((name, arguments)) = task.command.split_first() else {
+            bail!("the task has no command")
+        };
 
-        let mut command = Command::new(task.program.clone().map_or_else(std::env::current_exe, Ok)?);
+        let mut command =
+            Command::new(task.program.clone().map_or_else(std::env::current_exe, Ok)?);
         command.arg0(name).args(arguments).current_dir(folder).env_clear().envs(&self.variables);
-        command.envs(environment::of_gpus(task.gpus.as_deref())).envs(task.variables.iter().cloned());
+        command
+            .envs(environment::of_gpus(task.gpus.as_deref()))
+            .envs(task.variables.iter().cloned());
         self.connect_streams(task, &mut command)?;
-        let pmi =
-            self.launch.world.as_ref().map(|world| self.offer_mpi(world, rank, &mut command)).transpose()?;
+        let pmi = self
+            .launch
+            .world
+            .as_ref()
+            .map(|world| self.offer_mpi(world, rank, &mut command))
+            .transpose()?;
         sys::prepare(&mut command, task.terminal.is_some(), pmi.as_ref().map(AsRawFd::as_raw_fd));
 
         let child = command
@@ -250,7 +284,9 @@ impl<'a> Starter<'a> {
         let wait = move || {
             let end = sys::wait(&child);
             let excess = (end.exit.shell_code() == KILLED).then(over_memory).flatten();
-            for event in excess.map(TaskEvent::OverMemory).into_iter().chain([TaskEvent::Ended(end)]) {
+            for event in
+                excess.map(TaskEvent::OverMemory).into_iter().chain([TaskEvent::Ended(end)])
+            {
                 launcher.send(FromPart::Task(rank, event));
             }
         };
@@ -259,7 +295,12 @@ impl<'a> Starter<'a> {
     }
 
     /// Returns the task's end of its socket for PMI-1.
-    fn offer_mpi(&mut self, world: &MpiWorld, rank: u32, command: &mut Command) -> anyhow::Result<OwnedFd> {
+    fn offer_mpi(
+        &mut self,
+        world: &MpiWorld,
+        rank: u32,
+        command: &mut Command,
+    ) -> anyhow::Result<OwnedFd> {
         // Scripts use the descriptors up to 9 for their own files.
         const FIRST_FREE: RawFd = 10;
         let (ours, theirs) = UnixStream::pair()?;
@@ -273,7 +314,9 @@ impl<'a> Starter<'a> {
             // Default to PMI-1, because MPICH 5 refuses to choose between the two protocols.
             let defaults = [("MPIR_CVAR_PMI_VERSION", "1")];
             command.envs(
-                defaults.into_iter().filter(|(name, _)| !self.variables.contains_key(OsStr::new(name))),
+                defaults
+                    .into_iter()
+                    .filter(|(name, _)| !self.variables.contains_key(OsStr::new(name))),
             );
         }
 
@@ -282,8 +325,13 @@ impl<'a> Starter<'a> {
         thread::Builder::new().spawn(move || {
             let mut requests = BufReader::new(&*ours);
             let mut line = Vec::new();
-            while let Ok(1..) = requests.by_ref().take(pmi::LINE_MAX as u64).read_until(b'\n', &mut line) {
-                launcher.send(FromPart::Pmi { rank, line: String::from_utf8_lossy(&line).into_owned() });
+            while let Ok(1..) =
+                requests.by_ref().take(pmi::LINE_MAX as u64).read_until(b'\n', &mut line)
+            {
+                launcher.send(FromPart::Pmi {
+                    rank,
+                    line: String::from_utf8_lossy(&line).into_owned(),
+                });
                 line.clear();
             }
         })?;
@@ -326,7 +374,10 @@ impl<'a> Starter<'a> {
             StreamRoute::Launcher => None,
         };
 
-        let label = self.launch.label_width.map(|width| Framing::Labelled(format!("{:width$}: ", task.rank)));
+        let label = self
+            .launch
+            .label_width
+            .map(|width| Framing::Labelled(format!("{:width$}: ", task.rank)));
         let to = match file {
             Some(file) if label.is_none() => return Ok(file.into()),
             Some(file) => Box::new(file),

@@ -74,7 +74,8 @@ impl StepPlan<'_> {
         let request = self.request;
         let claim = &self.claims[part as usize];
         let name = format!("lote.{}.{}", self.id(), self.now);
-        let world = MpiWorld { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
+        let world =
+            MpiWorld { name, parts: self.parts.to_vec(), hosts: self.hosts(), own_part: part };
         let ranks: Vec<u32> = world.ranks_of(part).collect();
         let mut launch = PartSpec {
             tasks: ranks.iter().enumerate().map(|(local, rank)| self.task(*rank, local)).collect(),
@@ -84,7 +85,9 @@ impl StepPlan<'_> {
             ..self.template.clone()
         };
         launch.environment.extend(
-            self.variables(part, &ranks).into_iter().map(|(name, value)| (name.into(), value.into())),
+            self.variables(part, &ranks)
+                .into_iter()
+                .map(|(name, value)| (name.into(), value.into())),
         );
         launch
     }
@@ -93,7 +96,8 @@ impl StepPlan<'_> {
         let request = self.request;
         let claim = &self.claims[self.parts[rank as usize] as usize];
         let (program, command) = self.commands[rank as usize].clone();
-        // Set explicit exports per task, because the part would otherwise overwrite them with its machine's variables.
+        // Set explicit exports per task, because the part would otherwise overwrite them with its
+        // machine's variables.
         let exports = request.exports.iter().filter_map(|export| export.split_once('='));
         let own = [("SLURM_PROCID", rank.to_string()), ("SLURM_LOCALID", local.to_string())];
         let variables = exports.map(|(name, value)| (name, value.to_owned())).chain(own);
@@ -115,8 +119,10 @@ impl StepPlan<'_> {
             },
             Some(_) => task,
             None => {
-                let outputs =
-                    request.outputs.each_ref().map(|stream| self.output(stream, rank, claim.node == 0));
+                let outputs = request
+                    .outputs
+                    .each_ref()
+                    .map(|stream| self.output(stream, rank, claim.node == 0));
                 RankSpec { input: self.input(rank, claim.node == 0), outputs, ..task }
             }
         }
@@ -129,7 +135,8 @@ impl StepPlan<'_> {
             }
             stream if !stream.is_own_for(rank) => StreamRoute::Null,
             StreamTarget::All if self.parts.len() > 1 => StreamRoute::Launcher,
-            // Inherit the input only if it is not a terminal: a task is not in the foreground group, so it could not read a terminal.
+            // Inherit the input only if it is not a terminal: a task is not in the foreground
+            // group, so it could not read a terminal.
             _ if is_local && self.terminal.is_none() => StreamRoute::Inherited,
             _ => StreamRoute::Launcher,
         }
@@ -139,16 +146,18 @@ impl StepPlan<'_> {
         match (stream, self.common_file(stream)) {
             (_, Some(path)) if is_local => StreamRoute::File { path, is_emptied: false },
             (_, Some(_)) => StreamRoute::Launcher,
-            (StreamTarget::File(pattern), None) => {
-                StreamRoute::File { path: self.path_of(pattern, rank), is_emptied: !self.request.appends }
-            }
+            (StreamTarget::File(pattern), None) => StreamRoute::File {
+                path: self.path_of(pattern, rank),
+                is_emptied: !self.request.appends,
+            },
             _ if !stream.is_own_for(rank) => StreamRoute::Null,
             _ if is_local && !self.request.is_labelled => StreamRoute::Inherited,
             _ => StreamRoute::Launcher,
         }
     }
 
-    /// The file that all tasks share. Only the first machine writes to it, because appending from several is not safe on NFS.
+    /// The file that all tasks share. Only the first machine writes to it, because appending from
+    /// several is not safe on NFS.
     pub fn common_file(&self, stream: &StreamTarget) -> Option<PathBuf> {
         let StreamTarget::File(pattern) = stream else { return None };
         Some(self.path(pattern, 0, 0, "a")).filter(|path| *path == self.path(pattern, 1, 1, "b"))

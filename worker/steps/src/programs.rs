@@ -1,4 +1,5 @@
-//! Finds the program and the arguments of each rank, on the command line or in the `--multi-prog` file.
+//! Finds the program and the arguments of each rank, on the command line or in the `--multi-prog`
+//! file.
 
 use crate::request::StepRequest;
 use anyhow::{Context, anyhow};
@@ -22,7 +23,8 @@ pub fn of_ranks(
     Ok(commands.into_iter().map(|words| with_program([&words, more].concat())).collect())
 }
 
-/// Parses a `--multi-prog` file: each line has ranks or `*`, then a command. `%t` is the rank, and `%o` its offset in the line's ranks.
+/// Parses a `--multi-prog` file: each line has ranks or `*`, then a command. `%t` is the rank, and
+/// `%o` its offset in the line's ranks.
 fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
     let mut commands = vec![None; tasks];
     for line in text.replace("\\\n", "").lines() {
@@ -33,14 +35,17 @@ fn read(text: &str, tasks: usize) -> anyhow::Result<Vec<Vec<String>>> {
             "*" => (0..tasks).filter(|rank| commands[*rank].is_none()).collect(),
             list => {
                 let ranges = list.split(',').map(str::parse).collect::<Result<Vec<Range>, _>>();
-                let ranks =
-                    ranges.map_err(|why| anyhow!("`{line}`: {why}"))?.into_iter().flat_map(Range::numbers);
+                let ranks = ranges
+                    .map_err(|why| anyhow!("`{line}`: {why}"))?
+                    .into_iter()
+                    .flat_map(Range::numbers);
                 ranks.take(tasks + 1).map(|rank| rank as usize).collect()
             }
         };
         for (offset, rank) in ranks.into_iter().enumerate() {
-            let fill =
-                |word: &String| word.replace("%t", &rank.to_string()).replace("%o", &offset.to_string());
+            let fill = |word: &String| {
+                word.replace("%t", &rank.to_string()).replace("%o", &offset.to_string())
+            };
             let free = commands.get_mut(rank).filter(|command| command.is_none());
             *free.with_context(|| {
                 format!("task {rank} is named twice, or is not among the step's {tasks} (--ntasks)")
@@ -60,10 +65,12 @@ fn find(program: &str, folder: &Path) -> PathBuf {
         return folder.join(program);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut found =
-        std::env::split_paths(&path).chain([PathBuf::new()]).map(|place| folder.join(place).join(program));
-    let can_run =
-        |path: &PathBuf| path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok();
+    let mut found = std::env::split_paths(&path)
+        .chain([PathBuf::new()])
+        .map(|place| folder.join(place).join(program));
+    let can_run = |path: &PathBuf| {
+        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
+    };
     found.find(can_run).unwrap_or_else(|| program.into())
 }
 

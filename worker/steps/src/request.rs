@@ -19,7 +19,9 @@ impl StreamTarget {
         match text.to_lowercase().as_str() {
             "all" => StreamTarget::All,
             "none" => StreamTarget::None,
-            _ => text.parse().map_or_else(|_| StreamTarget::File(text.to_owned()), StreamTarget::One),
+            _ => {
+                text.parse().map_or_else(|_| StreamTarget::File(text.to_owned()), StreamTarget::One)
+            }
         }
     }
 

@@ -15,7 +15,8 @@ use std::thread;
 const LINE_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 /// How many pieces of input one rank may read ahead of the other ranks. Often only rank 0 reads.
 const PIECES_AHEAD_MAX: usize = 256;
-/// Enough reads to empty a pipe. The limit exists because a daemon that a task left behind may write forever.
+/// Enough reads to empty a pipe. The limit exists because a daemon that a task left behind may
+/// write forever.
 const READS_AFTER_END_MAX: u32 = 256;
 
 /// A copy of this process's standard output or error.
@@ -71,7 +72,8 @@ pub enum Framing {
     Labelled(String),
 }
 
-/// Copies a task's output until end-of-file, or until the stream is idle after all tasks have ended.
+/// Copies a task's output until end-of-file, or until the stream is idle after all tasks have
+/// ended.
 pub fn copy(
     mut from: File,
     mut to: impl Write,
@@ -83,13 +85,14 @@ pub fn copy(
     let mut late_reads = 0;
     loop {
         late_reads += u32::from(have_ended.load(Ordering::SeqCst));
-        let is_ready =
-            rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&LINE_WITHIN)))?
-                > 0;
+        let is_ready = rustix::io::retry_on_intr(|| {
+            poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&LINE_WITHIN))
+        })? > 0;
         // A terminal reports its end as a read error.
         let length = if is_ready { from.read(&mut block).unwrap_or(0) } else { 0 };
         held.extend_from_slice(&block[..length]);
-        let is_over = (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;
+        let is_over =
+            (length == 0 && (is_ready || late_reads > 0)) || late_reads > READS_AFTER_END_MAX;
         let end = match (framing, held.iter().rposition(|byte| *byte == b'\n')) {
             _ if is_over => held.len(),
             (Framing::AsItComes, _) => held.len(),
@@ -124,11 +127,15 @@ fn labelled(label: &str, text: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a queue whose data is copied to all `readers`. An empty piece closes their input.
-pub fn feed(readers: Vec<File>, launcher: Arc<Outbox<FromPart>>) -> io::Result<SyncSender<Vec<u8>>> {
+pub fn feed(
+    readers: Vec<File>,
+    launcher: Arc<Outbox<FromPart>>,
+) -> io::Result<SyncSender<Vec<u8>>> {
     let mut queues = Vec::new();
     for mut reader in readers {
         let (queue, pieces) = sync_channel::<Arc<Vec<u8>>>(PIECES_AHEAD_MAX);
-        thread::Builder::new().spawn(move || pieces.iter().try_for_each(|piece| reader.write_all(&piece)))?;
+        thread::Builder::new()
+            .spawn(move || pieces.iter().try_for_each(|piece| reader.write_all(&piece)))?;
         queues.push(queue);
     }
     let (queue, pieces) = sync_channel::<Vec<u8>>(1);
@@ -151,7 +158,8 @@ mod tests {
         daemon.write_all(b"one\n\ntwo").unwrap();
         let from = std::os::fd::OwnedFd::from(from).into();
         let mut copied = Vec::new();
-        copy(from, &mut copied, &Framing::Labelled(" 3: ".to_owned()), &AtomicBool::new(true)).unwrap();
+        copy(from, &mut copied, &Framing::Labelled(" 3: ".to_owned()), &AtomicBool::new(true))
+            .unwrap();
         assert_eq!(copied, b" 3: one\n 3: \n 3: two\n");
     }
 }

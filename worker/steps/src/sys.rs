@@ -1,4 +1,5 @@
-//! The system calls that steps need and `std` lacks: signals with their sender, the set-up of a task's process, and its usage.
+//! The system calls that steps need and `std` lacks: signals with their sender, the set-up of a
+//! task's process, and its usage.
 
 #![allow(unsafe_code)]
 
@@ -17,7 +18,9 @@ pub fn ignore(name: &str) -> anyhow::Result<()> {
     let signal = signal_number(name).with_context(|| format!("there is no signal `{name}`"))?;
     // SAFETY: a plain system call; no handler is set.
     match unsafe { libc::signal(signal, libc::SIG_IGN) } {
-        libc::SIG_ERR => Err(io::Error::last_os_error()).with_context(|| format!("ignoring {name}")),
+        libc::SIG_ERR => {
+            Err(io::Error::last_os_error()).with_context(|| format!("ignoring {name}"))
+        }
         _ => Ok(()),
     }
 }
@@ -29,9 +32,11 @@ pub struct ReceivedSignal {
     pub sender: i32,
 }
 
-/// Lets a task lead its own process group, inherit the descriptor `kept`, and die with the thread that starts it.
+/// Lets a task lead its own process group, inherit the descriptor `kept`, and die with the thread
+/// that starts it.
 pub fn prepare(command: &mut Command, has_terminal: bool, kept: Option<RawFd>) {
-    // SAFETY: only system calls that are safe after a fork, on the child's own signal set and descriptors.
+    // SAFETY: only system calls that are safe after a fork, on the child's own signal set and
+    // descriptors.
     unsafe {
         command.pre_exec(move || {
             if has_terminal {
@@ -65,7 +70,9 @@ pub fn wait(child: &Child) -> StepEnd {
         usage.assume_init()
     };
     let byte = |number: i32| number.to_le_bytes()[0];
-    let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1_000 + time.tv_usec.unsigned_abs() / 1_000;
+    let ms = |time: libc::timeval| {
+        time.tv_sec.unsigned_abs() * 1_000 + time.tv_usec.unsigned_abs() / 1_000
+    };
     StepEnd {
         exit: Exit { code: byte(libc::WEXITSTATUS(status)), signal: byte(libc::WTERMSIG(status)) },
         user_ms: ms(usage.ru_utime),
@@ -75,7 +82,8 @@ pub fn wait(child: &Child) -> StepEnd {
     }
 }
 
-/// The signals that `srun` forwards or handles. Blocking `TTIN` makes a background `srun` get no input instead of being stopped.
+/// The signals that `srun` forwards or handles. Blocking `TTIN` makes a background `srun` get no
+/// input instead of being stopped.
 const HELD: &str = "HUP INT QUIT USR1 USR2 ALRM TERM CHLD URG XCPU VTALRM PROF IO PWR WINCH TTIN";
 
 /// Blocked signals, which stay pending until they are read.
@@ -87,7 +95,8 @@ impl Signals {
     pub fn hold() -> Signals {
         let mut set = MaybeUninit::uninit();
         let signals = HELD.split(' ').filter_map(signal_number);
-        // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that set.
+        // SAFETY: `sigemptyset` initialises the set; the other calls are on valid numbers and that
+        // set.
         unsafe {
             libc::sigemptyset(set.as_mut_ptr());
             for signal in signals.clone() {
@@ -105,7 +114,8 @@ impl Signals {
     pub fn next(&self) -> ReceivedSignal {
         loop {
             let mut found = MaybeUninit::<libc::siginfo_t>::zeroed();
-            // SAFETY: the set and the output pointer are valid, and all zeroes are a valid `siginfo_t`.
+            // SAFETY: the set and the output pointer are valid, and all zeroes are a valid
+            // `siginfo_t`.
             unsafe {
                 let signal = libc::sigwaitinfo(&raw const self.0, found.as_mut_ptr());
                 if signal > 0 && signal != libc::SIGCHLD {

@@ -25,7 +25,8 @@ pub struct PartSpec {
     pub tasks: Vec<RankSpec>,
     /// The tasks' environment. The receiving machine adds the variables that describe that machine.
     pub environment: Vec<(OsString, OsString)>,
-    /// Whether the launcher is outside the job. If so, the receiving machine also adds the job's variables.
+    /// Whether the launcher is outside the job. If so, the receiving machine also adds the job's
+    /// variables.
     pub is_from_outside: bool,
     pub folder: PathBuf,
     pub umask: u32,
@@ -54,7 +55,8 @@ pub struct RankSpec {
     pub variables: Vec<(String, String)>,
     /// The GPUs to use, as indexes into the job's GPUs on this machine; `None` means all of them.
     pub gpus: Option<Vec<u32>>,
-    /// If set, the task's three streams use a new terminal of this size, which is forwarded to the launcher.
+    /// If set, the task's three streams use a new terminal of this size, which is forwarded to the
+    /// launcher.
     pub terminal: Option<TerminalSize>,
     pub input: StreamRoute,
     pub outputs: [StreamRoute; 2],
@@ -77,8 +79,8 @@ pub enum StreamRoute {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ToPart {
     Launch(Box<PartSpec>),
-    /// A piece of input; empty means end-of-file. The launcher waits for [`FromPart::InputTaken`] before the next piece, so that input
-    /// never delays a signal.
+    /// A piece of input; empty means end-of-file. The launcher waits for [`FromPart::InputTaken`]
+    /// before the next piece, so that input never delays a signal.
     Input(Vec<u8>),
     Signal(i32),
     Resize(TerminalSize),
@@ -119,7 +121,8 @@ pub enum TaskEvent {
     Ended(StepEnd),
 }
 
-/// A collective call of PMIx: the data of one machine on its way to the launcher, or that of all machines on its way back.
+/// A collective call of PMIx: the data of one machine on its way to the launcher, or that of all
+/// machines on its way back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fence {
     /// The participating ranks, sorted; empty means all ranks.

@@ -7,13 +7,13 @@
 )]
 
 use lote_shared::model::{
-    AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId, TaskKey,
-    Timestamp, UserIdentity,
+    AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId,
+    TaskKey, Timestamp, UserIdentity,
 };
 use lote_shared::network::{Config, Identity, Incoming, Network, PeerId, Protocol, Role, Stream};
 use lote_shared::protocol::host::{
-    Answer, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease,
-    NodeGrant, NodePhase, PROTOCOL, Part, SharedJobData, TaskChunk, TaskLaunch, Welcome,
+    Answer, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect,
+    Lease, NodeGrant, NodePhase, PROTOCOL, Part, SharedJobData, TaskChunk, TaskLaunch, Welcome,
 };
 use lote_shared::protocol::members::{Member, member};
 use lote_shared::protocol::session::{Limits, Resume, Resumed, Session, SessionId};
@@ -93,11 +93,17 @@ pub async fn worker_with(
 ) -> Worker {
     let capacity = HostCapacity { cores: 2, memory_mib: 1024, disk_mib: 1024, labels: vec![] };
     let coordinator = (leader.network.peer(), leader.network.addresses());
-    let mut config =
-        WorkerConfig::new(directory.join("data"), "host".into(), vec![coordinator], capacity, keeper);
+    let mut config = WorkerConfig::new(
+        directory.join("data"),
+        "host".into(),
+        vec![coordinator],
+        capacity,
+        keeper,
+    );
     config.identity = Some(identity.clone());
     config.grace = Duration::from_millis(300);
-    // Run tasks as the worker's user, so that root behaves like any user. `tests/clients/test_users.py` tests the other modes.
+    // Run tasks as the worker's user, so that root behaves like any user.
+    // `tests/clients/test_users.py` tests the other modes.
     config.task_users = Some(TaskUsers::Worker);
     config.retries.first_delay = Duration::from_millis(5);
     Worker::start(config).await.unwrap()
@@ -113,7 +119,8 @@ pub struct Leader {
     /// Whether pings are answered.
     pub renews: bool,
     pub grants: Vec<NodeGrant>,
-    /// Attempts that the next `Welcome` message tells the host to keep; `None` keeps its whole inventory.
+    /// Attempts that the next `Welcome` message tells the host to keep; `None` keeps its whole
+    /// inventory.
     pub keep: Option<BTreeSet<AttemptRef>>,
     pub hello: Option<Hello>,
     seen: VecDeque<HostMessage>,
@@ -133,7 +140,8 @@ fn now() -> Timestamp {
 
 impl Leader {
     pub async fn new(worker: PeerId) -> Leader {
-        let config = Config::new(Identity::ephemeral(), vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()]);
+        let config =
+            Config::new(Identity::ephemeral(), vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()]);
         let network = Network::start(config).await.unwrap();
         network.set_allowed([(worker, Role::Worker)].into());
         let incoming = network.accept(Protocol::Session).unwrap();
@@ -159,14 +167,17 @@ impl Leader {
 
     /// Accepts the host's next stream and greets it. Returns whether a new session began.
     pub async fn greet(&mut self) -> bool {
-        let (_, mut stream) =
-            tokio::time::timeout(PATIENCE, self.incoming.next()).await.expect("no host came").unwrap();
+        let (_, mut stream) = tokio::time::timeout(PATIENCE, self.incoming.next())
+            .await
+            .expect("no host came")
+            .unwrap();
         let offer: Resume = stream.receive().await.unwrap().unwrap();
         let (answer, resumed) = self.session.on_offer(offer, SessionId(rand::random())).unwrap();
         stream.send(&Greeting::Leads(answer)).await.unwrap();
         let hello: Hello = stream.receive().await.unwrap().unwrap();
         let inventory = hello.attempts.iter().map(|(_, attempt)| *attempt);
-        let keep = inventory.filter(|a| self.keep.as_ref().is_none_or(|keep| keep.contains(a))).collect();
+        let keep =
+            inventory.filter(|a| self.keep.as_ref().is_none_or(|keep| keep.contains(a))).collect();
         let grants = self.grants.clone();
         let lease_ms = self.lease_ms;
         let storage_endpoints = vec![];
@@ -190,12 +201,17 @@ impl Leader {
 
     /// Accepts the host's next stream and redirects the host to `leader`.
     pub async fn redirect(&mut self, leader: Option<&Leader>) {
-        let (_, mut stream) =
-            tokio::time::timeout(PATIENCE, self.incoming.next()).await.expect("no host came").unwrap();
+        let (_, mut stream) = tokio::time::timeout(PATIENCE, self.incoming.next())
+            .await
+            .expect("no host came")
+            .unwrap();
         let _offer: Resume = stream.receive().await.unwrap().unwrap();
         let coordinators = leader.map(Leader::member).into_iter().collect();
         let leader = leader.map(|leader| leader.network.peer().to_string());
-        stream.send(&Greeting::Elsewhere(LeaderRedirect { term: 2, leader, coordinators })).await.unwrap();
+        stream
+            .send(&Greeting::Elsewhere(LeaderRedirect { term: 2, leader, coordinators }))
+            .await
+            .unwrap();
         stream.close().await;
     }
 
@@ -312,7 +328,9 @@ impl Leader {
         let wanted = attempt(task);
         self.until(&format!("task {task} is started"), |leader| {
             leader.heard(|m| match m {
-                HostMessage::Report { attempts, .. } => attempts.iter().any(|r| r.attempt == wanted),
+                HostMessage::Report { attempts, .. } => {
+                    attempts.iter().any(|r| r.attempt == wanted)
+                }
                 _ => false,
             })
         })

@@ -4,11 +4,15 @@
 
 mod fake_leader;
 
-use fake_leader::{Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with};
+use fake_leader::{
+    Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with,
+};
 use lote_shared::model::{AttemptOutcome, NodeKey, RestartCause};
 use lote_shared::network::{Identity, Protocol};
 use lote_shared::protocol::files::{Operation, Request, Response};
-use lote_shared::protocol::host::{HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory};
+use lote_shared::protocol::host::{
+    HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,
+};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
@@ -29,7 +33,10 @@ impl Rig {
         Rig::with_grants(vec![grant(NODE, slots, None)], 10_000).await
     }
 
-    async fn with_grants(grants: Vec<lote_shared::protocol::host::NodeGrant>, lease_ms: u64) -> Rig {
+    async fn with_grants(
+        grants: Vec<lote_shared::protocol::host::NodeGrant>,
+        lease_ms: u64,
+    ) -> Rig {
         let directory = tempfile::tempdir().unwrap();
         let identity = Identity::ephemeral();
         let mut leader = Leader::new(identity.peer()).await;
@@ -88,17 +95,25 @@ async fn tasks_run_and_are_reported() {
             launch(2, "sh -c 'echo out; echo err >&2; exit 3'"),
             launch(3, "echo $HOME 'a  b'"),
             launch(4, "no-such-program"),
-            launch(5, "sh -c 'echo \"$AZ_BATCH_TASK_ID $AZ_BATCH_JOB_ID $AZ_BATCH_NODE_ID $PWD $HOME\"'"),
+            launch(
+                5,
+                "sh -c 'echo \"$AZ_BATCH_TASK_ID $AZ_BATCH_JOB_ID $AZ_BATCH_NODE_ID $PWD $HOME\"'",
+            ),
             launch(6, "sh -c 'unclosed"),
         ])
         .await;
     assert_eq!(rig.leader.outcome(1).await, exited(0));
     assert_eq!(rig.leader.outcome(2).await, exited(3));
-    assert_eq!((rig.read(2, "stdout.txt").as_str(), rig.read(2, "stderr.txt").as_str()), ("out\n", "err\n"));
+    assert_eq!(
+        (rig.read(2, "stdout.txt").as_str(), rig.read(2, "stderr.txt").as_str()),
+        ("out\n", "err\n")
+    );
     assert_eq!(rig.leader.outcome(3).await, exited(0));
     assert_eq!(rig.read(3, "stdout.txt"), "$HOME a  b\n", "no shell");
     for (task, code) in [(4, "CommandProgramNotFound"), (6, "CommandLaunchFailed")] {
-        let AttemptOutcome::NotStarted(failure) = rig.leader.outcome(task).await else { panic!("{task}") };
+        let AttemptOutcome::NotStarted(failure) = rig.leader.outcome(task).await else {
+            panic!("{task}")
+        };
         assert_eq!(failure.code, code);
     }
     assert_eq!(rig.leader.outcome(5).await, exited(0));
@@ -130,11 +145,19 @@ async fn kills_and_wall_clocks_end_trees() {
     let mut timed = launch(1, "sh -c 'sleep 1000 & sleep 1000'");
     timed.wall_clock_ms = Some(200);
     rig.leader
-        .run(vec![timed, launch(2, "sh -c 'setsid sleep 1000 & sleep 1000'"), launch(3, "sleep 1000")])
+        .run(vec![
+            timed,
+            launch(2, "sh -c 'setsid sleep 1000 & sleep 1000'"),
+            launch(3, "sleep 1000"),
+        ])
         .await;
     assert_eq!(rig.leader.outcome(1).await, AttemptOutcome::WallClock { exit_code: Some(143) });
     rig.leader.started(2).await;
-    let kill = |task| LeaderMessage::Kill { node: NODE, attempt: attempt(task), reason: KillReason::Ended };
+    let kill = |task| LeaderMessage::Kill {
+        node: NODE,
+        attempt: attempt(task),
+        reason: KillReason::Ended,
+    };
     rig.leader.say(kill(2)).await;
     assert_eq!(rig.leader.outcome(2).await, AttemptOutcome::Killed { exit_code: Some(143) });
     rig.leader
@@ -192,7 +215,11 @@ async fn a_broken_stream_costs_nothing_and_fenced_attempts_end() {
     let mut rig = Rig::new(3).await;
     rig.leader.ready().await;
     rig.leader
-        .run(vec![launch(1, "sh -c 'sleep 0.3; exit 7'"), launch(2, "sleep 1000"), launch(3, "sleep 1000")])
+        .run(vec![
+            launch(1, "sh -c 'sleep 0.3; exit 7'"),
+            launch(2, "sleep 1000"),
+            launch(3, "sleep 1000"),
+        ])
         .await;
     rig.leader.started(1).await;
     rig.leader.started(2).await;
@@ -219,7 +246,8 @@ async fn without_a_lease_tasks_are_killed() {
     rig.leader.run(vec![launch(1, "sh -c 'trap \"\" TERM; while :; do sleep 0.05; done'")]).await;
     rig.leader.started(1).await;
     rig.leader.renews = false;
-    let expired = AttemptOutcome::Interrupted { exit_code: Some(137), cause: RestartCause::LeaseExpired };
+    let expired =
+        AttemptOutcome::Interrupted { exit_code: Some(137), cause: RestartCause::LeaseExpired };
     assert_eq!(rig.leader.outcome(1).await, expired);
     rig.leader.renews = true;
     rig.leader.run(vec![launch(2, "true")]).await;
@@ -277,14 +305,19 @@ async fn nodes_come_and_go() {
     rig.leader
         .until("the start task fails", |leader| {
             leader.heard(|m| match m {
-                HostMessage::Node { phase: NodePhase::StartTaskFailed, start_task: Some(info), .. } => {
-                    info.exit_code == Some(1)
-                }
+                HostMessage::Node {
+                    phase: NodePhase::StartTaskFailed,
+                    start_task: Some(info),
+                    ..
+                } => info.exit_code == Some(1),
                 _ => false,
             })
         })
         .await;
-    assert_eq!(std::fs::read_to_string(nodes.join("tvm-4/root/startup/stderr.txt")).unwrap(), "no\n");
+    assert_eq!(
+        std::fs::read_to_string(nodes.join("tvm-4/root/startup/stderr.txt")).unwrap(),
+        "no\n"
+    );
     rig.leader.run(vec![launch(1, "sleep 1000")]).await;
     rig.leader.started(1).await;
     rig.leader.say(LeaderMessage::Revoke(NODE)).await;
@@ -302,7 +335,9 @@ async fn nodes_come_and_go() {
     }
     rig.leader
         .until("the new one is ready", |leader| {
-            leader.heard(|m| matches!(m, HostMessage::Node { node: NodeKey(9), phase: NodePhase::Ready, .. }))
+            leader.heard(|m| {
+                matches!(m, HostMessage::Node { node: NodeKey(9), phase: NodePhase::Ready, .. })
+            })
         })
         .await;
     assert!(nodes.join("tvm-3/root/workitems").exists());
@@ -315,7 +350,10 @@ async fn files_are_read_while_they_grow_and_cleaned_when_told() {
     let mut rig = Rig::new(1).await;
     rig.leader.ready().await;
     rig.leader
-        .run(vec![launch(1, "sh -c 'echo one; while [ ! -e ../go ]; do sleep 0.02; done; echo two'")])
+        .run(vec![launch(
+            1,
+            "sh -c 'echo one; while [ ! -e ../go ]; do sleep 0.02; done; echo two'",
+        )])
         .await;
     rig.leader.started(1).await;
     let peer = rig.identity.peer();
@@ -341,9 +379,14 @@ async fn files_are_read_while_they_grow_and_cleaned_when_told() {
     assert_eq!(ask(read(4, None), NODE).await.1, "two\n");
     let gone = ask(read(0, None), NodeKey(99)).await.0;
     assert_eq!(gone, Response::Error(lote_shared::protocol::files::Error::NodeUnavailable));
-    let directory =
-        |task| TaskDirectory { job_id: "job".into(), task_id: "t1".into(), task: attempt(task).task };
-    rig.leader.say(LeaderMessage::Clean { node: NODE, directories: vec![directory(8), directory(1)] }).await;
+    let directory = |task| TaskDirectory {
+        job_id: "job".into(),
+        task_id: "t1".into(),
+        task: attempt(task).task,
+    };
+    rig.leader
+        .say(LeaderMessage::Clean { node: NODE, directories: vec![directory(8), directory(1)] })
+        .await;
     rig.leader.run(vec![launch(2, "true")]).await;
     rig.leader.outcome(2).await;
     let task = rig.task(1);
@@ -361,7 +404,10 @@ async fn a_stopping_worker_hands_its_tasks_back() {
     let stopping = tokio::spawn(worker.shutdown(Duration::from_secs(5)));
     for task in [1, 2] {
         let outcome = rig.leader.outcome(task).await;
-        assert!(matches!(outcome.clone().without_causes(), AttemptOutcome::Killed { .. }), "{outcome:?}");
+        assert!(
+            matches!(outcome.clone().without_causes(), AttemptOutcome::Killed { .. }),
+            "{outcome:?}"
+        );
     }
     while rig.leader.turn().await {}
     stopping.await.unwrap();
@@ -373,7 +419,10 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     let mut rig = Rig::new(2).await;
     rig.leader.ready().await;
     rig.leader
-        .run(vec![launch(1, "sleep 1000"), launch(2, "sh -c 'while [ ! -e go ]; do sleep 0.05; done'")])
+        .run(vec![
+            launch(1, "sleep 1000"),
+            launch(2, "sh -c 'while [ ! -e go ]; do sleep 0.05; done'"),
+        ])
         .await;
     rig.leader.started(1).await;
     rig.leader.started(2).await;
@@ -397,14 +446,17 @@ async fn a_host_follows_the_leader_and_remembers_who_coordinates() {
     second.probe().await;
     second.until("it pings", |leader| leader.pings > pings).await;
 
-    // The first coordinator is gone for good, and is the only one in the new worker's configuration.
+    // The first coordinator is gone for good, and is the only one in the new worker's
+    // configuration.
     rig.leader.network.shutdown().await;
     rig.worker.take().unwrap().detach().await;
     rig.worker = Some(worker(rig.directory.path(), &rig.leader, &rig.identity).await);
     second.greet().await;
     let held = &second.hello.as_ref().unwrap().attempts;
     assert!(held.iter().any(|(_, held)| *held == attempt(1)), "the running task was adopted");
-    second.say(LeaderMessage::Kill { node: NODE, attempt: attempt(1), reason: KillReason::Ended }).await;
+    second
+        .say(LeaderMessage::Kill { node: NODE, attempt: attempt(1), reason: KillReason::Ended })
+        .await;
     assert_eq!(second.outcome(1).await, AttemptOutcome::Killed { exit_code: Some(143) });
     rig.stop().await;
 }
@@ -426,7 +478,8 @@ async fn a_worker_that_is_stopped_while_its_keeper_starts_leaves_none() {
     let begun = directory.path().join("begun");
     // Delay the keeper's start, as on a loaded machine.
     let script = format!("touch {}; sleep 1; exec \"$@\"", begun.display());
-    let mut command: Vec<std::ffi::OsString> = vec!["sh".into(), "-c".into(), script.into(), "sh".into()];
+    let mut command: Vec<std::ffi::OsString> =
+        vec!["sh".into(), "-c".into(), script.into(), "sh".into()];
     command.extend(keeper_command());
     let worker = worker_with(directory.path(), &leader, &identity, command).await;
     eventually("the keeper is being started", || begun.exists()).await;

@@ -78,7 +78,10 @@ impl Bench {
         ProcessSpec {
             key: key.to_owned(),
             arguments: arguments.iter().map(|a| (*a).to_owned()).collect(),
-            environment: environment.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect(),
+            environment: environment
+                .iter()
+                .map(|(n, v)| ((*n).to_owned(), (*v).to_owned()))
+                .collect(),
             directory: path(""),
             stdout: path(&format!("{key}.out")),
             stderr: path(&format!("{key}.err")),
@@ -99,8 +102,9 @@ impl Bench {
                 return self.seen.remove(found);
             }
             let left = PATIENCE.saturating_sub(started.elapsed());
-            let batch =
-                tokio::time::timeout(left, self.connection.events.recv()).await.expect("no event in time");
+            let batch = tokio::time::timeout(left, self.connection.events.recv())
+                .await
+                .expect("no event in time");
             self.seen.extend(batch.expect("the connection ended"));
         }
     }
@@ -118,7 +122,10 @@ impl Bench {
     }
 
     async fn failure(&mut self, key: &str) -> (SpawnError, String) {
-        match self.next(|event| matches!(event, Event::NotSpawned { key: found, .. } if found == key)).await {
+        match self
+            .next(|event| matches!(event, Event::NotSpawned { key: found, .. } if found == key))
+            .await
+        {
             Event::NotSpawned { error, message, .. } => (error, message),
             other => panic!("{other:?}"),
         }
@@ -187,7 +194,10 @@ async fn exit_codes_and_streams() {
         assert_eq!((exit.exit_code, exit.cause, exit.survivors), (code, Cause::Itself, 0), "{key}");
         assert!(exit.started_ms <= exit.ended_ms && exit.ended_ms <= boottime_ms());
     }
-    assert_eq!((bench.read("zero.out").as_str(), bench.read("zero.err").as_str()), ("out\n", "err\n"));
+    assert_eq!(
+        (bench.read("zero.out").as_str(), bench.read("zero.err").as_str()),
+        ("out\n", "err\n")
+    );
     let id = bench.read("keeper/id");
     let here = bench.directory.path().canonicalize().unwrap();
     assert_eq!(bench.read("env.out"), format!("env {id}/env\n{}\n", here.display()));
@@ -206,7 +216,8 @@ async fn tasks_stand_behind_what_keeps_the_machine_alive() {
     let ours = number("/proc/self/oom_score_adj");
     assert_eq!(number(bench.path("memory.out").to_str().unwrap()), (ours.max(0) + 500).min(1_000));
 
-    // The kernel rate-limits autogroup changes by non-root users, and some kernels have no autogroups.
+    // The kernel rate-limits autogroup changes by non-root users, and some kernels have no
+    // autogroups.
     if rustix::process::geteuid().is_root() && Path::new("/proc/self/autogroup").exists() {
         bench.shell("share", "until grep 'nice 5' /proc/self/autogroup; do sleep 0.01; done");
         assert_eq!(bench.exit("share").await.exit_code, 0);
@@ -250,7 +261,8 @@ async fn what_cannot_be_started_says_why() {
     bench.shut_down().await;
 }
 
-/// Starts daemons of every kind: with their own group, with their own session, double-forked, without environment, ignoring SIGTERM.
+/// Starts daemons of every kind: with their own group, with their own session, double-forked,
+/// without environment, ignoring SIGTERM.
 const DAEMONS: &str = r#"
     setsid sh -c 'echo $$ >> daemons; trap "" TERM; while :; do sleep 1; done' &
     (setsid sh -c '(echo $(exec sh -c "echo \$PPID") >> daemons; exec sleep 1000) & ' &)
@@ -277,19 +289,29 @@ async fn leftovers_of_a_normal_exit_are_ended_and_neighbours_live() {
     let mut bench = Bench::new().await;
     bench.shell("neighbour", "setsid sh -c 'echo $$ > child; exec sleep 1000' & wait");
     let child = bench.lines("child", 1).await.remove(0);
-    bench
-        .shell("main", &format!("{DAEMONS} while [ $(wc -l < daemons) -lt 4 ]; do sleep 0.01; done; exit 3"));
+    bench.shell(
+        "main",
+        &format!("{DAEMONS} while [ $(wc -l < daemons) -lt 4 ]; do sleep 0.01; done; exit 3"),
+    );
     let exit = bench.exit("main").await;
-    assert_eq!((exit.exit_code, exit.cause), (3, Cause::Itself), "leftovers don't change the outcome");
+    assert_eq!(
+        (exit.exit_code, exit.cause),
+        (3, Cause::Itself),
+        "leftovers don't change the outcome"
+    );
     assert_eq!(alive(bench.directory.path(), "main"), Vec::<String>::new());
     let daemons = bench.lines("daemons", 4).await;
-    // The daemon with no environment and its own session may survive, since it could belong to the other attempt.
+    // The daemon with no environment and its own session may survive, since it could belong to the
+    // other attempt.
     assert!(daemons.iter().filter(|process| is_alive(process)).count() <= 1);
     assert!(is_alive(&child));
     bench.send(Request::End { key: "neighbour".into(), grace_ms: 1000 });
     bench.exit("neighbour").await;
     assert!(!is_alive(&child));
-    assert!(!daemons.iter().any(|process| is_alive(process)), "with the last possible owner it goes too");
+    assert!(
+        !daemons.iter().any(|process| is_alive(process)),
+        "with the last possible owner it goes too"
+    );
     bench.shut_down().await;
 }
 
@@ -342,9 +364,11 @@ async fn a_new_client_finds_running_attempts_and_exits_again() {
 
     let connection = connect(&config(directory.path())).await.unwrap();
     assert_eq!(connection.boot, boot);
-    let running: Vec<_> = connection.running.iter().map(|r| (r.key.as_str(), r.context.as_slice())).collect();
+    let running: Vec<_> =
+        connection.running.iter().map(|r| (r.key.as_str(), r.context.as_slice())).collect();
     assert_eq!(running, [("long", &b"long"[..])]);
-    let exited: Vec<_> = connection.exited.iter().map(|(e, c)| (e.key.as_str(), c.as_slice())).collect();
+    let exited: Vec<_> =
+        connection.exited.iter().map(|(e, c)| (e.key.as_str(), c.as_slice())).collect();
     assert_eq!(exited, [("short", &b"short"[..])]);
     let mut bench = Bench { directory, connection, seen: Vec::new() };
     bench.send(Request::Acknowledge { key: "short".into() });
@@ -373,17 +397,23 @@ async fn a_dead_keeper_leaves_no_process_and_its_exits_are_found_again() {
     assert_ne!(bench.connection.boot, boot, "tasks were lost, so it is another boot");
     assert_eq!(alive(bench.directory.path(), "running"), Vec::<String>::new());
     assert!(bench.connection.running.is_empty());
-    let exited: Vec<_> =
-        bench.connection.exited.iter().map(|(e, c)| (e.key.as_str(), e.exit_code, c.len())).collect();
+    let exited: Vec<_> = bench
+        .connection
+        .exited
+        .iter()
+        .map(|(e, c)| (e.key.as_str(), e.exit_code, c.len()))
+        .collect();
     assert_eq!(exited, [("done", 5, 0)]);
     bench.shut_down().await;
 }
 
-/// A process without the `LOTE_ATTEMPT` variable can be identified only by the process id that the keeper recorded.
+/// A process without the `LOTE_ATTEMPT` variable can be identified only by the process id that the
+/// keeper recorded.
 #[tokio::test]
 async fn the_next_keeper_knows_main_processes_by_their_ids() {
     let mut bench = Bench::new().await;
-    let cleared = ["env", "-i", "/bin/sh", "-c", "echo $$; sleep 1000 & setsid sleep 1000 & echo $!; wait"];
+    let cleared =
+        ["env", "-i", "/bin/sh", "-c", "echo $$; sleep 1000 & setsid sleep 1000 & echo $!; wait"];
     bench.spawn("cleared", &cleared);
     let left = bench.lines("cleared.out", 2).await;
     assert_eq!(alive(bench.directory.path(), "cleared"), Vec::<String>::new());
@@ -392,7 +422,8 @@ async fn the_next_keeper_knows_main_processes_by_their_ids() {
     bench.shut_down().await;
 }
 
-/// Imitates root in a container: no control groups, and docker's default capabilities, which lack `CAP_SYS_PTRACE`.
+/// Imitates root in a container: no control groups, and docker's default capabilities, which lack
+/// `CAP_SYS_PTRACE`.
 const CONTAINED: &str = r#"
     umount --all --lazy --types cgroup2
     rights=-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw
@@ -429,7 +460,8 @@ async fn a_keeper_in_a_container_knows_whose_processes_are() {
     assert!(!is_alive(&neighbour[0]), "no attempt runs twice");
 
     // Memory that five processes share counts once.
-    let forks = r#"perl -e '$_ = "x"; $_ x= 100 << 20; for $n (1 .. 4) { fork or last } sleep 2; exit 7'"#;
+    let forks =
+        r#"perl -e '$_ = "x"; $_ x= 100 << 20; for $n (1 .. 4) { fork or last } sleep 2; exit 7'"#;
     start(&bench, "forks", forks, Some(400));
     let exit = bench.exit("forks").await;
     assert_eq!((exit.exit_code, exit.cause), (7, Cause::Itself));
@@ -451,7 +483,8 @@ async fn records_of_exits_go_although_one_is_held() {
     let records = bench.path("keeper/exits").metadata().unwrap().len();
     assert!(records < 70_000, "{records} bytes");
     bench.lose_keeper().await;
-    let exited: Vec<&str> = bench.connection.exited.iter().map(|(exit, _)| exit.key.as_str()).collect();
+    let exited: Vec<&str> =
+        bench.connection.exited.iter().map(|(exit, _)| exit.key.as_str()).collect();
     assert!(exited.len() < 600 && exited.contains(&"held"), "{} of 1 201", exited.len());
     bench.shut_down().await;
 }
@@ -517,7 +550,8 @@ async fn the_keeper_ends_with_its_directory_or_when_abandoned() {
 #[tokio::test]
 async fn a_shutdown_is_announced_and_gives_each_task_its_own_grace() {
     let mut bench = Bench::new().await;
-    let script = "trap 'until [ -e go ]; do sleep 0.01; done; exit 0' TERM; echo up; sleep 1000 & wait";
+    let script =
+        "trap 'until [ -e go ]; do sleep 0.01; done; exit 0' TERM; echo up; sleep 1000 & wait";
     for (key, grace_ms) in [("hasty", 0), ("patient", 60_000)] {
         let spawn = bench.request(key, &["sh", "-c", script], &[("PATH", "/usr/bin:/bin")]);
         bench.start(ProcessSpec { shutdown_grace_ms: Some(grace_ms), ..spawn });
@@ -550,7 +584,8 @@ async fn five_hundred_short_tasks_each_end_once() {
     }
     let mut ends = BTreeMap::new();
     while ends.len() < 500 {
-        let Event::Exited(exit) = bench.next(|event| matches!(event, Event::Exited(_))).await else {
+        let Event::Exited(exit) = bench.next(|event| matches!(event, Event::Exited(_))).await
+        else {
             continue;
         };
         bench.send(Request::Acknowledge { key: exit.key.clone() });
@@ -579,8 +614,9 @@ async fn a_full_disk_loses_no_exit() {
     let mut bench = Bench::on(config(disk.path())).await;
     let log = disk.path().join("keeper/keeper.log");
     disk.fill(0);
-    // These records do not fit in the disk page already allocated to the files. Some attempts leave a process behind, and the keeper must
-    // not mistake other attempts' starting processes for such leftovers.
+    // These records do not fit in the disk page already allocated to the files. Some attempts leave
+    // a process behind, and the keeper must not mistake other attempts' starting processes for such
+    // leftovers.
     let keys: Vec<String> = (0..200).map(|n| format!("{n}-{}", "k".repeat(90))).collect();
     for (n, key) in keys.iter().enumerate() {
         match n % 20 {
@@ -594,7 +630,8 @@ async fn a_full_disk_loses_no_exit() {
     bench.spawn(&"k".repeat(110), &["no-such-program"]);
     assert_eq!(bench.failure(&"k".repeat(110)).await.0, SpawnError::NotFound);
     disk.make_room();
-    // Once the disk has space, the keeper writes the pending exit records, so that they survive a crash of the keeper.
+    // Once the disk has space, the keeper writes the pending exit records, so that they survive a
+    // crash of the keeper.
     let started = Instant::now();
     while !std::fs::read_to_string(&log).unwrap().contains("recorded late") {
         assert!(started.elapsed() < PATIENCE, "nothing is recorded");
@@ -603,7 +640,8 @@ async fn a_full_disk_loses_no_exit() {
     kill_keeper(disk.path());
     while bench.connection.events.recv().await.is_some() {}
     bench.connection = connect(&config(disk.path())).await.unwrap();
-    let mut found: Vec<_> = bench.connection.exited.iter().map(|(exit, _)| exit.key.clone()).collect();
+    let mut found: Vec<_> =
+        bench.connection.exited.iter().map(|(exit, _)| exit.key.clone()).collect();
     found.sort();
     let mut keys = keys;
     keys.sort();

@@ -13,12 +13,14 @@ async fn a_process_of_somebody_else_has_nothing_of_ours_and_says_why_it_cannot_s
         std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
     let credentials = Some(Credentials { user: 1_000_001, group: 1_000_002, also: 1_000_003 });
-    let looks = "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
+    let looks =
+        "id -u; id -G; grep SigBlk /proc/self/status; ls /proc/self/fd | wc -l; kill -PIPE $$";
     // Failing spawns alternate with successful ones, and all share the keeper's memory.
     for number in 0..50 {
-        for (key, arguments) in
-            [(format!("runs{number}"), &["sh", "-c", looks][..]), (format!("fails{number}"), &["./script"])]
-        {
+        for (key, arguments) in [
+            (format!("runs{number}"), &["sh", "-c", looks][..]),
+            (format!("fails{number}"), &["./script"]),
+        ] {
             let request = bench.request(&key, arguments, &[("PATH", "/usr/bin:/bin")]);
             bench.start(ProcessSpec { credentials, ..request });
         }
@@ -59,7 +61,11 @@ async fn setups_of_somebody_else_that_hang_delay_no_task_and_end_without_the_kee
 
     let setup = writing_to("/proc/self/mem");
     bench.start(ProcessSpec { credentials, setup, ..bench.request("memory", &["/bin/true"], &[]) });
-    assert_eq!(bench.exit("memory").await.exit_code, 126, "the keeper's memory is closed to the task");
+    assert_eq!(
+        bench.exit("memory").await.exit_code,
+        126,
+        "the keeper's memory is closed to the task"
+    );
 
     // SIGQUIT dumps a core.
     bench.send(Request::Signal { key: "0".into(), signal: 3 });

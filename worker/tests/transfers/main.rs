@@ -1,4 +1,5 @@
-//! Tests downloads and uploads against a server that answers, refuses, stalls or truncates its responses.
+//! Tests downloads and uploads against a server that answers, refuses, stalls or truncates its
+//! responses.
 
 mod server;
 
@@ -57,9 +58,11 @@ async fn single_files_are_laid_down_with_their_modes() {
             headers: vec![("content-md5".into(), "kAFQmDzST7DWlj99KOF/cg==".into())],
             body: b"abc".to_vec(),
         },
-        "/redirected" => {
-            Answer::Full { status: 302, headers: vec![("location".into(), "/a?x".into())], body: vec![] }
-        }
+        "/redirected" => Answer::Full {
+            status: 302,
+            headers: vec![("location".into(), "/a?x".into())],
+            body: vec![],
+        },
         target => ok(target.as_bytes()),
     })
     .await;
@@ -100,9 +103,11 @@ async fn failures_have_their_codes_and_tries() {
         "/short" => Answer::Short { announced: 100, body: b"only this".to_vec() },
         "/cut-once" if before == 0 => Answer::Short { announced: 100, body: b"only this".to_vec() },
         "/silent" => Answer::Silent,
-        "/loop" => {
-            Answer::Full { status: 302, headers: vec![("location".into(), "/loop".into())], body: vec![] }
-        }
+        "/loop" => Answer::Full {
+            status: 302,
+            headers: vec![("location".into(), "/loop".into())],
+            body: vec![],
+        },
         "/wrong" => Answer::Full {
             status: 200,
             headers: vec![("content-md5".into(), "kAFQmDzST7DWlj99KOF/cg==".into())],
@@ -130,7 +135,9 @@ async fn failures_have_their_codes_and_tries() {
         let made = server.requests().iter().filter(|seen| seen.target == target).count();
         assert_eq!(made, tries, "{target}: {result:?}");
         match result {
-            Ok(()) => assert!(code.is_empty() && read(working.path().join("f")) == "fine", "{target}"),
+            Ok(()) => {
+                assert!(code.is_empty() && read(working.path().join("f")) == "fine", "{target}")
+            }
             Err(failure) => {
                 assert_eq!((failure.code.as_str(), failure.category), (code, category), "{target}");
                 assert!(failure.details.iter().any(|(n, v)| n == "FilePath" && v == "f"));
@@ -147,7 +154,11 @@ async fn failures_have_their_codes_and_tries() {
         (format!("{}/ok", server.base), "/etc/f", "ResourceFileCreateFailed"),
         (format!("{}/ok", server.base), "", "ResourceFileCreateFailed"),
     ] {
-        assert_eq!(fetch(&[file(url, path)], working.path()).await.unwrap_err().code, code, "{path}");
+        assert_eq!(
+            fetch(&[file(url, path)], working.path()).await.unwrap_err().code,
+            code,
+            "{path}"
+        );
     }
     std::fs::write(working.path().join("file"), "").unwrap();
     let below_a_file = file(format!("{}/ok", server.base), "file/f");
@@ -157,19 +168,24 @@ async fn failures_have_their_codes_and_tries() {
     );
     std::fs::create_dir(working.path().join("dir")).unwrap();
     let a_directory = file(format!("{}/ok", server.base), "dir");
-    assert_eq!(fetch(&[a_directory], working.path()).await.unwrap_err().code, "ResourceFileCreateFailed");
+    assert_eq!(
+        fetch(&[a_directory], working.path()).await.unwrap_err().code,
+        "ResourceFileCreateFailed"
+    );
 }
 
 fn page(names: &[&str], next: &str) -> Answer {
     let blob = |name: &&str| {
         let length = if name.ends_with('/') { 0 } else { 5 };
         format!(
-            "<Blob><Name>{name}</Name><Properties><Content-Length>{length}</Content-Length></Properties></Blob>"
+            "<Blob><Name>{name}</Name><Properties><Content-Length>{length}</Content-Length></\
+             Properties></Blob>"
         )
     };
     let blobs: String = names.iter().map(blob).collect();
     ok(format!(
-        "<EnumerationResults><Blobs>{blobs}</Blobs><NextMarker>{next}</NextMarker></EnumerationResults>"
+        "<EnumerationResults><Blobs>{blobs}</Blobs><NextMarker>{next}</NextMarker></\
+         EnumerationResults>"
     ))
 }
 
@@ -179,7 +195,11 @@ async fn containers_are_fetched_page_by_page() {
         if !seen.target.contains("comp=list") {
             return ok(seen.target.split('?').next().unwrap().as_bytes());
         }
-        assert!(seen.target.starts_with("/acc/c?sv=1&sig=x&restype=container&comp=list"), "{}", seen.target);
+        assert!(
+            seen.target.starts_with("/acc/c?sv=1&sig=x&restype=container&comp=list"),
+            "{}",
+            seen.target
+        );
         match (seen.target.contains("prefix=in%2Fp"), seen.target.contains("marker=m1")) {
             (true, false) => page(&["in/p1", "in/pdir/x &amp; y"], "m1"),
             (true, true) => page(&["in/pdir/", "in/p2"], ""),
@@ -310,7 +330,10 @@ async fn small_files_go_up_in_one_request() {
     let mut puts = puts(&server);
     puts.sort_by(|(one, _), (other, _)| one.cmp(other));
     let names: Vec<&str> = puts.iter().map(|(path, _)| path.as_str()).collect();
-    assert_eq!(names, ["/acc/c/%24x/a.bin", "/acc/c/%24x/sub/b.bin", "/acc/c/logs/%24AZ_BATCH_TASK_ID.txt"]);
+    assert_eq!(
+        names,
+        ["/acc/c/%24x/a.bin", "/acc/c/%24x/sub/b.bin", "/acc/c/logs/%24AZ_BATCH_TASK_ID.txt"]
+    );
     for (_, seen) in &puts {
         assert_eq!(seen.method, "PUT");
         assert!(seen.target.ends_with("?sig=s3cret"));
@@ -335,7 +358,8 @@ async fn large_files_go_up_in_blocks() {
     let (commit, blocks) = requests.split_last().unwrap();
     assert_eq!(blocks.len(), 3);
     let list = String::from_utf8(commit.body.clone()).unwrap();
-    let ids: Vec<&str> = list.split("<Latest>").skip(1).map(|part| part.split('<').next().unwrap()).collect();
+    let ids: Vec<&str> =
+        list.split("<Latest>").skip(1).map(|part| part.split('<').next().unwrap()).collect();
     let mut content = Vec::new();
     for id in &ids {
         let query = format!("sig=1&comp=block&blockid={}", id.replace('=', "%3D"));
@@ -378,11 +402,16 @@ async fn upload_failures_have_their_codes_and_the_rest_is_tried() {
         ];
         let failure = task.upload(&files).await.unwrap();
         assert_eq!(failure.code, code, "the first one is reported");
-        assert!(server.requests().iter().any(|seen| seen.target.starts_with(&format!("/fine/{name}"))));
+        assert!(
+            server.requests().iter().any(|seen| seen.target.starts_with(&format!("/fine/{name}")))
+        );
         let log = task.log("fileuploaderr.txt");
         assert!(log.lines().count() == 2 && !log.contains("s3cret"), "{log}");
         assert!(!format!("{failure:?}").contains("s3cret"));
     }
     let task = Task::new();
-    assert_eq!(task.upload(&[output("out/a.bin", format!("{}/flaky", server.base), "")]).await, None);
+    assert_eq!(
+        task.upload(&[output("out/a.bin", format!("{}/flaky", server.base), "")]).await,
+        None
+    );
 }

@@ -78,7 +78,11 @@ async fn line(stream: &mut BufReader<TcpStream>) -> Option<String> {
     }
 }
 
-async fn serve(stream: TcpStream, handler: Arc<Handler>, seen: Arc<Mutex<Vec<Seen>>>) -> Option<()> {
+async fn serve(
+    stream: TcpStream,
+    handler: Arc<Handler>,
+    seen: Arc<Mutex<Vec<Seen>>>,
+) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let first = line(&mut stream).await?;

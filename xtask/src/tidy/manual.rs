@@ -1,4 +1,5 @@
-//! Checks the documentation: link targets exist, errors are quoted as the program prints them, and the wording is plain.
+//! Checks the documentation: link targets exist, errors are quoted as the program prints them, and
+//! the wording is plain.
 
 use super::File;
 use std::collections::BTreeSet;
@@ -42,7 +43,8 @@ const GENERATED: [&str; 6] = [
 fn is_written(file: &&File) -> bool {
     let path = file.path.as_str();
     let is_page = path.starts_with("docs/") && path.ends_with(".md");
-    (is_page || ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"].contains(&path))
+    (is_page
+        || ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "deploy/README.md"].contains(&path))
         && !GENERATED.contains(&path)
 }
 
@@ -57,7 +59,8 @@ pub(super) fn plain_words(files: &[File]) -> Vec<String> {
         for (habit, instead) in HABITS {
             let habit_words: Vec<&str> = habit.split(' ').collect();
             for found in words.windows(habit_words.len()).filter(|found| are(found, &habit_words)) {
-                complaints.push(format!("{}:{}: `{habit}`: write `{instead}`", file.path, found[0].0));
+                complaints
+                    .push(format!("{}:{}: `{habit}`: write `{instead}`", file.path, found[0].0));
             }
         }
         for (index, line) in file.text.lines().enumerate() {
@@ -84,12 +87,16 @@ fn are(found: &[(usize, &str)], wanted: &[&str]) -> bool {
     })
 }
 
-/// Detects a sentence whose subject is a clause: "What is stored is …", "Who has the key may …". Headings and questions are exempt.
+/// Detects a sentence whose subject is a clause: "What is stored is …", "Who has the key may …".
+/// Headings and questions are exempt.
 fn clause_as_subject(line: &str) -> Option<&'static str> {
-    let sentences =
-        line.split_inclusive(['.', '?', ':']).map(|sentence| sentence.trim_start_matches(['-', ' ']));
-    let mut statements = sentences.filter(|sentence| !line.starts_with('#') && !sentence.ends_with('?'));
-    statements.find_map(|sentence| ["What ", "Who "].into_iter().find(|word| sentence.starts_with(word)))
+    let sentences = line
+        .split_inclusive(['.', '?', ':'])
+        .map(|sentence| sentence.trim_start_matches(['-', ' ']));
+    let mut statements =
+        sentences.filter(|sentence| !line.starts_with('#') && !sentence.ends_with('?'));
+    statements
+        .find_map(|sentence| ["What ", "Who "].into_iter().find(|word| sentence.starts_with(word)))
 }
 
 /// Every link between documents must point to an existing file and heading.
@@ -97,12 +104,16 @@ pub(super) fn links(files: &[File]) -> Vec<String> {
     let mut complaints = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
-        for target in link_targets(&file.text).into_iter().filter(|target| !target.contains("://")) {
+        for target in link_targets(&file.text).into_iter().filter(|target| !target.contains("://"))
+        {
             let (path, heading) = target.split_once('#').unwrap_or((target, ""));
-            let path = if path.is_empty() { PathBuf::from(&file.path) } else { plain(&folder.join(path)) };
+            let path =
+                if path.is_empty() { PathBuf::from(&file.path) } else { plain(&folder.join(path)) };
             let page = files.iter().find(|page| Path::new(&page.path) == path);
             let is_there = match page {
-                Some(page) => heading.is_empty() || !page.path.ends_with(".md") || has_heading(page, heading),
+                Some(page) => {
+                    heading.is_empty() || !page.path.ends_with(".md") || has_heading(page, heading)
+                }
                 None => crate::workspace::root().join(&path).exists(),
             };
             if !is_there {
@@ -133,7 +144,8 @@ fn link_targets(text: &str) -> Vec<&str> {
     after.filter_map(|rest| rest.split_once(')')).map(|(target, _)| target).collect()
 }
 
-/// Whether the page has this anchor. As on GitHub, an anchor is the heading in lower case, with `-` for spaces and no punctuation.
+/// Whether the page has this anchor. As on GitHub, an anchor is the heading in lower case, with `-`
+/// for spaces and no punctuation.
 fn has_heading(page: &File, name: &str) -> bool {
     let is_kept = |c: &char| c.is_alphanumeric() || "-_ ".contains(*c);
     let headings = page.text.lines().filter(|line| line.starts_with('#'));
@@ -144,15 +156,19 @@ fn has_heading(page: &File, name: &str) -> bool {
     names.any(|found| found == name)
 }
 
-/// The manual must quote errors exactly as the program prints them, because people search for the text.
+/// The manual must quote errors exactly as the program prints them, because people search for the
+/// text.
 pub(super) fn quoted_errors(files: &[File]) -> Vec<String> {
     let (page, section) = ERRORS;
     let Some(page) = files.iter().find(|file| file.path == page) else { return Vec::new() };
     let lines = page.text.lines().skip_while(|line| *line != section).skip(1);
-    let rows = lines.take_while(|line| !line.starts_with("## ")).filter_map(|line| line.strip_prefix("| `"));
+    let rows = lines
+        .take_while(|line| !line.starts_with("## "))
+        .filter_map(|line| line.strip_prefix("| `"));
     // Skip "command not found", which the shell prints.
-    let quoted =
-        rows.filter_map(|row| row.split('`').next()).filter(|text| !text.starts_with("lote: command"));
+    let quoted = rows
+        .filter_map(|row| row.split('`').next())
+        .filter(|text| !text.starts_with("lote: command"));
     let mut missing: BTreeSet<&str> = quoted.collect();
     for file in super::rust(files) {
         // Join string literals that continue on the next line after a backslash.
@@ -177,15 +193,18 @@ mod tests {
         let files = [
             file(
                 "docs/a.md",
-                "# What is new\n\nIt can go\non, **anew**. Go. On it runs.\n\n- What is stored is safe. What for?\n",
+                "# What is new\n\nIt can go\non, **anew**. Go. On it runs.\n\n- What is stored is \
+                 safe. What for?\n",
             ),
             file(
                 "tests/b.md",
-                "Whoever reads [this](../docs/a.md#what-is-new) and [that](../docs/a.md#none) [x](c.md)",
+                "Whoever reads [this](../docs/a.md#what-is-new) and [that](../docs/a.md#none) \
+                 [x](c.md)",
             ),
             file(
                 "docs/troubleshooting.md",
-                "## Errors of `lote`\n| `it is full` | a |\n| `it is empty` | b |\n## More\n| `not this` | c |\n",
+                "## Errors of `lote`\n| `it is full` | a |\n| `it is empty` | b |\n## More\n| \
+                 `not this` | c |\n",
             ),
             file("a/src/b.rs", "f(\"it is \\\n      full\")"),
         ];
@@ -199,6 +218,9 @@ mod tests {
         );
         let nowhere = |target: &str| format!("tests/b.md: the link to `{target}` leads nowhere");
         assert_eq!(links(&files), [nowhere("../docs/a.md#none"), nowhere("c.md")]);
-        assert_eq!(quoted_errors(&files), ["docs/troubleshooting.md: no error reads `it is empty`"]);
+        assert_eq!(
+            quoted_errors(&files),
+            ["docs/troubleshooting.md: no error reads `it is empty`"]
+        );
     }
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 /// The file that lists the allowed sleeps, in tests of timing itself, each with its reason.
 const SLEEPS: &str = "tests/harness/sleeps.txt";
 
-/// Patterns that make tests share state with each other or with their caller, each with its replacement.
+/// Patterns that make tests share state with each other or with their caller, each with its
+/// replacement.
 const SHARED: [(&str, &str); 7] = [
     ("del os.environ", VARIABLES),
     ("os.environ.pop", VARIABLES),
@@ -19,7 +20,8 @@ const SHARED: [(&str, &str); 7] = [
 const VARIABLES: &str = "use `monkeypatch`, or `variables` of a `Cluster`";
 const USERS: &str = "`new_user_id` gives a Unix user that no other test has";
 
-/// A line of a test file, with the name of the top-level function, class or constant that it belongs to.
+/// A line of a test file, with the name of the top-level function, class or constant that it
+/// belongs to.
 struct Line<'a> {
     path: &'a str,
     number: usize,
@@ -30,7 +32,9 @@ struct Line<'a> {
 /// All lines of the end-to-end tests, except comments.
 fn lines(files: &[File]) -> impl Iterator<Item = Line<'_>> {
     let is_test = |file: &&File| {
-        ["tests/clients/test_", "tests/cluster/test_"].iter().any(|start| file.path.starts_with(start))
+        ["tests/clients/test_", "tests/cluster/test_"]
+            .iter()
+            .any(|start| file.path.starts_with(start))
     };
     files.iter().filter(is_test).flat_map(|file| {
         let mut owner = "";
@@ -55,8 +59,8 @@ fn defined(line: &str) -> Option<&str> {
     name.chars().all(|c| c.is_alphanumeric() || c == '_').then_some(name)
 }
 
-/// Forbids sleeps: a task must block on a `Gate` (a file lock that the test holds), and a test must wait for a
-/// condition. [`SLEEPS`] lists the exceptions.
+/// Forbids sleeps: a task must block on a `Gate` (a file lock that the test holds), and a test must
+/// wait for a condition. [`SLEEPS`] lists the exceptions.
 pub fn sleeps(files: &[File]) -> Vec<String> {
     let list = files.iter().find(|file| file.path == SLEEPS).map_or("", |file| file.text.as_str());
     let with_reason =
@@ -73,11 +77,13 @@ pub fn sleeps(files: &[File]) -> Vec<String> {
         unused.remove(place.as_str());
         if !allowed.contains(place.as_str()) {
             complaints.push(format!(
-                "{path}:{number}: hold a task with `gate`, and wait with `wait_for`; if time is the subject, list `{place}` in {SLEEPS}"
+                "{path}:{number}: hold a task with `gate`, and wait with `wait_for`; if time is \
+                 the subject, list `{place}` in {SLEEPS}"
             ));
         }
     }
-    complaints.extend(unused.iter().map(|place| format!("{SLEEPS}: `{place}` has no sleep any more")));
+    complaints
+        .extend(unused.iter().map(|place| format!("{SLEEPS}: `{place}` has no sleep any more")));
     complaints
 }
 
@@ -85,12 +91,16 @@ pub fn sleeps(files: &[File]) -> Vec<String> {
 pub fn sharing(files: &[File]) -> Vec<String> {
     let complaint = |Line { path, number, text, .. }: Line| {
         // Skip unindented lines, which belong to a script that a task runs.
-        let sets_variable =
-            text.starts_with(' ') && text.trim_start().starts_with("os.environ[") && text.contains("] = ");
-        let has_fixed_user =
-            text.split("--reuid=").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+        let sets_variable = text.starts_with(' ')
+            && text.trim_start().starts_with("os.environ[")
+            && text.contains("] = ");
+        let has_fixed_user = text
+            .split("--reuid=")
+            .skip(1)
+            .any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
         let others = SHARED.iter().find(|(word, _)| text.contains(word)).map(|(_, remedy)| *remedy);
-        let remedy = others.or(sets_variable.then_some(VARIABLES)).or(has_fixed_user.then_some(USERS))?;
+        let remedy =
+            others.or(sets_variable.then_some(VARIABLES)).or(has_fixed_user.then_some(USERS))?;
         Some(format!("{path}:{number}: other tests would share this: {remedy}"))
     };
     lines(files).filter_map(complaint).collect()
@@ -113,9 +123,13 @@ mod tests {
 
     #[test]
     fn a_sleep_needs_a_reason() {
-        let test = "PROGRAM = \"\"\"\nx = 1\ntime.sleep(1)\n\"\"\"\ndef test_a(job):\n    # No sleep.\n    job.add(\"/bin/sleep 60\")\n";
+        let test = "PROGRAM = \"\"\"\nx = 1\ntime.sleep(1)\n\"\"\"\ndef test_a(job):\n    # No \
+                    sleep.\n    job.add(\"/bin/sleep 60\")\n";
         assert_eq!(check(sleeps, test, ""), [":3", ":7"]);
-        assert_eq!(check(sleeps, test, "clients/test_x.py::PROGRAM  why\nclients/test_x.py::test_a"), [":7"]);
+        assert_eq!(
+            check(sleeps, test, "clients/test_x.py::PROGRAM  why\nclients/test_x.py::test_a"),
+            [":7"]
+        );
         assert_eq!(check(sleeps, "asleep = 1", "clients/test_x.py::gone  why"), [SLEEPS]);
     }
 

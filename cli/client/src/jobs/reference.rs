@@ -1,4 +1,5 @@
-//! How a command line names a job: by its id, as `@17` by its number, or as `@last`. No id contains `@`.
+//! How a command line names a job: by its id, as `@17` by its number, or as `@last`. No id contains
+//! `@`.
 
 use crate::{Client, code_of, part};
 use anyhow::{Context, bail};
@@ -9,7 +10,8 @@ use lote_shared::model::{JobId, NOTIFY_METADATA};
 /// The latest job is looked for among this many, and then among the larger number.
 const LAST_AMONG: [usize; 2] = [20, lote_api::jobs::SHOWN_MAX];
 
-/// Returns the id for a command that only reads. A bare number that is no job's id counts as a job's number.
+/// Returns the id for a command that only reads. A bare number that is no job's id counts as a
+/// job's number.
 pub async fn to_read(client: &Client, word: &str) -> anyhow::Result<String> {
     if word.parse::<u64>().is_ok() {
         return Ok(probably_meant(client, word).await.unwrap_or_else(|| word.to_owned()));
@@ -17,11 +19,13 @@ pub async fn to_read(client: &Client, word: &str) -> anyhow::Result<String> {
     exact(client, word).await
 }
 
-/// Returns the id for a command that changes something. A bare word stays an id, so that a script never hits another job by chance.
+/// Returns the id for a command that changes something. A bare word stays an id, so that a script
+/// never hits another job by chance.
 pub async fn exact(client: &Client, word: &str) -> anyhow::Result<String> {
     if let Some(reference) = word.strip_prefix('@') {
         let found = find(client, reference).await?;
-        return found.with_context(|| format!("there is no job {word}; `lote queue` shows the jobs"));
+        return found
+            .with_context(|| format!("there is no job {word}; `lote queue` shows the jobs"));
     }
 
     if let Some(id) = probably_meant(client, word).await {
@@ -30,7 +34,8 @@ pub async fn exact(client: &Client, word: &str) -> anyhow::Result<String> {
     Ok(word.to_owned())
 }
 
-/// The job that `@word` would name, if no job has the id `word`. A failed request is left to the command's own request to report.
+/// The job that `@word` would name, if no job has the id `word`. A failed request is left to the
+/// command's own request to report.
 async fn probably_meant(client: &Client, word: &str) -> Option<String> {
     if word != "last" && word.parse::<u64>().is_err() {
         return None;
@@ -50,15 +55,19 @@ pub async fn find(client: &Client, reference: &str) -> anyhow::Result<Option<Str
         bail!("`@{reference}` names no job; write a number as in `@17`, or `@last`");
     };
 
-    let query = JobFilter { numbers: vec![number], ..JobFilter::default() }.with(TaskDetail::Counts);
-    // The number of one task of a Slurm array also finds the array, but must not stand for all of it.
+    let query =
+        JobFilter { numbers: vec![number], ..JobFilter::default() }.with(TaskDetail::Counts);
+    // The number of one task of a Slurm array also finds the array, but must not stand for all of
+    // it.
     Ok(client.jobs(query).await?.into_jobs().find(|job| job.number == number).map(|job| job.id))
 }
 
-/// The job that the caller submitted last. Retries, notifications and the jobs of schedules do not count.
+/// The job that the caller submitted last. Retries, notifications and the jobs of schedules do not
+/// count.
 async fn own_latest(client: &Client) -> anyhow::Result<Option<String>> {
     for most in LAST_AMONG {
-        let newest: NewestJobs = client.fetch(&format!("/lote/inspect/jobs?mine=true&most={most}")).await?;
+        let newest: NewestJobs =
+            client.fetch(&format!("/lote/inspect/jobs?mine=true&most={most}")).await?;
         for job in newest.jobs {
             let is_scheduled = JobId::new(&job.job).is_ok_and(|id| id.schedule().is_some());
             if !job.is_retry && !is_scheduled && !is_notification(client, &job.job).await? {

@@ -1,4 +1,5 @@
-//! A job with its retries. The Azure Batch API shows each retry as a job of its own, so commands look up where a task ran last.
+//! A job with its retries. The Azure Batch API shows each retry as a job of its own, so commands
+//! look up where a task ran last.
 
 use crate::{Client, code_of, part};
 use anyhow::Context;
@@ -8,10 +9,13 @@ use lote_terminal::output::cell;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's next request reports a missing job.
+/// Fetches a job's runs. An older coordinator or an unknown job yields no retries; the caller's
+/// next request reports a missing job.
 pub async fn of(client: &Client, job: &str) -> anyhow::Result<Runs> {
     match client.get(&format!("/lote/jobs/{}/runs", part(job))).await {
-        Err(error) if ["InvalidUri", "JobNotFound"].contains(&code_of(&error)) => Ok(Runs::default()),
+        Err(error) if ["InvalidUri", "JobNotFound"].contains(&code_of(&error)) => {
+            Ok(Runs::default())
+        }
         answer => serde_json::from_value(answer?).context("reading the job's retries"),
     }
 }
@@ -52,10 +56,12 @@ pub struct Latest {
 
 impl Latest {
     pub async fn of(client: &Client, job: &str) -> anyhow::Result<Latest> {
-        let runs: Vec<String> = [job.to_owned()].into_iter().chain(of(client, job).await?.retries).collect();
+        let runs: Vec<String> =
+            [job.to_owned()].into_iter().chain(of(client, job).await?.retries).collect();
         let mut retried = BTreeMap::new();
         for (place, retry) in runs.iter().enumerate().skip(1) {
-            let tasks = client.list(&format!("/jobs/{}/tasks?$select=id", part(retry)), usize::MAX).await?;
+            let tasks =
+                client.list(&format!("/jobs/{}/tasks?$select=id", part(retry)), usize::MAX).await?;
             retried.extend(tasks.iter().map(|task| (cell(&task["id"]).to_lowercase(), place)));
         }
         Ok(Latest { runs, retried })

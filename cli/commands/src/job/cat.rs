@@ -19,7 +19,8 @@ pub struct Cat {
     job: String,
     /// Id of the task; tasks of a range have their number [default: 1]
     task: Option<String>,
-    /// Print the output of all tasks, in the order of their numbers. Exits with 1 if some output is missing
+    /// Print the output of all tasks, in the order of their numbers. Exits with 1 if some output is
+    /// missing
     #[arg(long, conflicts_with = "task")]
     all: bool,
     /// Put the task's input and a tab before each line; without a task, it implies --all
@@ -58,7 +59,8 @@ pub async fn main(cat: &Cat) -> anyhow::Result<()> {
         let count = runs.active + runs.running + runs.succeeded + runs.failed;
         if count > 1 {
             eprintln!(
-                "lote: the job has more tasks, {count} in all; `lote job cat {job} --all` prints the output of each"
+                "lote: the job has more tasks, {count} in all; `lote job cat {job} --all` prints \
+                 the output of each"
             );
         }
     }
@@ -106,14 +108,16 @@ impl Source<'_> {
             let out = RefCell::new(out);
             let mut writers = [SharedWriter(&out), SharedWriter(&out)];
             let files = self.file_paths().into_iter().zip(&mut writers);
-            let mut files: Vec<_> = files.map(|(path, writer)| FollowedFile::new(path, writer)).collect();
+            let mut files: Vec<_> =
+                files.map(|(path, writer)| FollowedFile::new(path, writer)).collect();
 
             let (ended, failed) = follow(client, run, task, &mut files).await?;
             if cat.file.is_none() {
                 say_where(task, &ended);
             }
-            return failed
-                .map_or(Ok(()), |error| Err(error.context("reading what the completed task wrote")));
+            return failed.map_or(Ok(()), |error| {
+                Err(error.context("reading what the completed task wrote"))
+            });
         }
         let written = self.copy(client, out).await;
         if matches!(written, Ok(0)) && cat.file.is_none() {
@@ -127,7 +131,8 @@ impl Source<'_> {
         {
             may_run(client, run, task).await?;
             bail!(
-                "task {task} has not started yet: --follow waits for it, `lote inspect task {run} {task}` says why"
+                "task {task} has not started yet: --follow waits for it, `lote inspect task {run} \
+                 {task}` says why"
             );
         }
         written.map(drop)

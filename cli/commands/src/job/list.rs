@@ -4,7 +4,9 @@ use crate::times::{self, Since};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream};
 use lote_api::inspect::JobDetails;
-use lote_api::jobs::{JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts};
+use lote_api::jobs::{
+    JobStatusInputs, JobSummary, NewestJobs, QueuePosition, SHOWN_MAX, TaskCounts,
+};
 use lote_api::states::NamedState;
 use lote_api::views::JobStatus;
 use lote_client::options::{ClientOptions, client, is_for_a_person};
@@ -33,7 +35,8 @@ const COLUMNS: [Column<'_>; 9] = [
     Column::Number("TOOK"),
 ];
 
-const NO_PEOPLE: &str = "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
+const NO_PEOPLE: &str =
+    "the coordinator is of an earlier build, which knows no owners of jobs; upgrade it";
 
 /// The options that select jobs.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -64,7 +67,10 @@ impl Filter {
 
     /// Whether any condition is set.
     fn is_something(&self) -> bool {
-        self.needs_people() || self.since.is_some() || self.name.is_some() || !self.standing.is_empty()
+        self.needs_people()
+            || self.since.is_some()
+            || self.name.is_some()
+            || !self.standing.is_empty()
     }
 
     /// Whether the filter needs a coordinator that records the owners of jobs.
@@ -91,7 +97,8 @@ impl Filter {
     fn passes(&self, job: &JobSummary) -> bool {
         let name = self.name.as_deref().unwrap_or_default().to_lowercase();
         let created = job.created.as_deref().and_then(Timestamp::parse).unwrap_or_default();
-        (self.standing.is_empty() || self.standing.iter().any(|one| job.standing == Some((*one).into())))
+        (self.standing.is_empty()
+            || self.standing.iter().any(|one| job.standing == Some((*one).into())))
             && self.since.is_none_or(|Since(since)| created >= since)
             && job.job.to_lowercase().contains(&name)
     }
@@ -99,7 +106,8 @@ impl Filter {
 
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only jobs in these states: running, waiting, done, failed, cancelled, timeout, skipped, idle, held
+    /// Only jobs in these states: running, waiting, done, failed, cancelled, timeout, skipped,
+    /// idle, held
     #[arg(long, value_delimiter = ',')]
     state: Vec<JobStatus>,
     /// Show only this many of the newest [default: all; in a terminal, as many as fit]
@@ -149,14 +157,22 @@ pub async fn main(list: &List) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs left out.
-pub async fn newest(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<JobSummary>, u64)> {
+/// The status of the newest jobs, in the format of `/lote/inspect/jobs`, and the number of jobs
+/// left out.
+pub async fn newest(
+    client: &Client,
+    only: &Filter,
+    most: usize,
+) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     let path = format!("/lote/inspect/jobs?most={most}&{}", only.query());
     let found = match client.get(&path).await {
-        Err(error) if code_of(&error) == "InvalidUri" => return one_by_one(client, only, most).await,
+        Err(error) if code_of(&error) == "InvalidUri" => {
+            return one_by_one(client, only, most).await;
+        }
         found => found.context("listing jobs")?,
     };
-    let NewestJobs { mut jobs, more } = NewestJobs::deserialize(&found).context("reading the job list")?;
+    let NewestJobs { mut jobs, more } =
+        NewestJobs::deserialize(&found).context("reading the job list")?;
     // A coordinator of an earlier build filters by state only.
     if found["jobs"].get(0).is_some_and(|job| job.get("owner").is_none()) {
         ensure!(!only.needs_people(), NO_PEOPLE);
@@ -165,8 +181,13 @@ pub async fn newest(client: &Client, only: &Filter, most: usize) -> anyhow::Resu
     Ok((jobs, more))
 }
 
-/// Fallback of [`newest`] for a coordinator of an earlier build, which needs one request per job for the task counts.
-async fn one_by_one(client: &Client, only: &Filter, most: usize) -> anyhow::Result<(Vec<JobSummary>, u64)> {
+/// Fallback of [`newest`] for a coordinator of an earlier build, which needs one request per job
+/// for the task counts.
+async fn one_by_one(
+    client: &Client,
+    only: &Filter,
+    most: usize,
+) -> anyhow::Result<(Vec<JobSummary>, u64)> {
     ensure!(!only.needs_people(), NO_PEOPLE);
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
     jobs.sort_by_cached_key(|job| Reverse(job["creationTime"].as_str().and_then(Timestamp::parse)));
@@ -223,17 +244,20 @@ fn summary_of(job: &Value, counts: &Value, awaits: &[String]) -> JobSummary {
 /// The jobs in the format and order of the Batch API, with their task counts added.
 async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::Result<Vec<Value>> {
     let mut jobs = client.list("/jobs", usize::MAX).await.context("listing jobs")?;
-    let shown: BTreeMap<&str, &JobSummary> = shown.iter().map(|job| (job.job.as_str(), job)).collect();
+    let shown: BTreeMap<&str, &JobSummary> =
+        shown.iter().map(|job| (job.job.as_str(), job)).collect();
     let find = |job: &Value| shown.get(job["id"].as_str()?).copied();
     jobs.retain(|job| !is_part || find(job).is_some());
     for job in &mut jobs {
-        let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) = find(job)
+        let Some(JobSummary { counts: Some(counts), number, owner, queue, results_wait, .. }) =
+            find(job)
         else {
             continue;
         };
         let place = queue.map(|queue| queue.place);
         let in_ms = queue.and_then(|queue| queue.in_ms);
-        for (name, value) in [("owner", json!(owner)), ("place", json!(place)), ("startsInMs", json!(in_ms))]
+        for (name, value) in
+            [("owner", json!(owner)), ("place", json!(place)), ("startsInMs", json!(in_ms))]
         {
             if !value.is_null() {
                 job[name] = value;
@@ -250,7 +274,8 @@ async fn whole(client: &Client, shown: &[JobSummary], is_part: bool) -> anyhow::
     Ok(jobs)
 }
 
-/// Formats the table for pipes and `lote status`. The columns `OWNER` and `QUEUE` appear only if some job has a value for them.
+/// Formats the table for pipes and `lote status`. The columns `OWNER` and `QUEUE` appear only if
+/// some job has a value for them.
 pub fn table(jobs: &[JobSummary]) -> String {
     let mut columns = COLUMNS.to_vec();
     let mut rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
@@ -265,7 +290,8 @@ pub fn table(jobs: &[JobSummary]) -> String {
     output::table(&columns, &rows)
 }
 
-/// A waiting job's position in the queue, with the estimated wait for a slot if finished tasks allow an estimate.
+/// A waiting job's position in the queue, with the estimated wait for a slot if finished tasks
+/// allow an estimate.
 fn turn(QueuePosition { place, in_ms }: QueuePosition) -> String {
     match in_ms {
         Some(ms) => format!("{place}, in ~{}", words::age(ms)),
@@ -283,7 +309,8 @@ pub(super) fn state_words(job: &JobSummary) -> String {
 /// A job as a row of [`COLUMNS`].
 fn row(job: &JobSummary) -> Vec<String> {
     // An ended job has no waiting tasks, although some of its tasks may never have run.
-    let waiting = job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
+    let waiting =
+        job.counts.map(|counts| counts.active).filter(|active| job.ended.is_none() || *active == 0);
     let created = json!(job.created);
     vec![
         one_line(&job.job),
@@ -307,7 +334,8 @@ mod tests {
     fn a_job_says_how_it_stands() {
         let job = |state: &str, reason: &str| json!({ "id": "j", "state": state, "executionInfo": { "poolId": "p", "terminateReason": reason } });
         let counts = json!({ "active": 5, "running": 0, "succeeded": 2, "failed": 0 });
-        let state = |job: &Value, awaits: &[String]| row(&summary_of(job, &counts, awaits))[1].clone();
+        let state =
+            |job: &Value, awaits: &[String]| row(&summary_of(job, &counts, awaits))[1].clone();
         assert_eq!(state(&job("disabled", ""), &["align".to_owned()]), "waiting for align");
         assert_eq!(state(&job("disabled", ""), &[]), "held");
         assert_eq!(state(&job("active", ""), &[]), "waiting");
@@ -324,8 +352,10 @@ mod tests {
             JobSummary::deserialize(job).unwrap()
         };
         assert!(!table(&[job(json!({}))]).contains("OWNER"));
-        let shared =
-            table(&[job(json!({ "owner": "anna", "place": 3, "startsInMs": 240_000 })), job(json!({}))]);
+        let shared = table(&[
+            job(json!({ "owner": "anna", "place": 3, "startsInMs": 240_000 })),
+            job(json!({})),
+        ]);
         let heading = shared.lines().next().unwrap();
         assert!(
             heading.starts_with("JOB  OWNER  STATE") && heading.trim_end().ends_with("QUEUE"),
@@ -336,8 +366,10 @@ mod tests {
 
     #[test]
     fn a_filter_is_one_query() {
-        let filter =
-            Filter { owner: Some("a&b c".to_owned()), ..Filter::of(&[JobStatus::Done, JobStatus::Failed]) };
+        let filter = Filter {
+            owner: Some("a&b c".to_owned()),
+            ..Filter::of(&[JobStatus::Done, JobStatus::Failed])
+        };
         assert_eq!(filter.query(), "standing=done,failed&mine=false&owner=a%26b c");
         assert!(filter.needs_people() && !Filter::default().is_something());
     }
@@ -370,7 +402,10 @@ mod tests {
             let names = |(jobs, more): (Vec<JobSummary>, u64)| {
                 (jobs.iter().map(|job| job.job.as_str()).collect::<Vec<_>>().join(" "), more)
             };
-            assert_eq!(names(newest(&client, &Filter::default(), 2).await.unwrap()), ("b c".to_owned(), 1));
+            assert_eq!(
+                names(newest(&client, &Filter::default(), 2).await.unwrap()),
+                ("b c".to_owned(), 1)
+            );
             assert_eq!(
                 names(newest(&client, &Filter::of(&[JobStatus::Waiting]), 9).await.unwrap()),
                 ("c a".to_owned(), 0)

@@ -19,7 +19,9 @@ const COLUMNS: [(Column<'_>, Cell); 9] = [
     (Column::Words("OWNER"), |job, _| job.owner.clone()),
     (Column::Words("STATE"), |job, _| Some(state_words(job))),
     (Column::Words("PROGRESS"), progress),
-    (Column::Number("GPUS"), |_, facts| (facts.resources.gpus > 0).then(|| facts.resources.gpus.to_string())),
+    (Column::Number("GPUS"), |_, facts| {
+        (facts.resources.gpus > 0).then(|| facts.resources.gpus.to_string())
+    }),
     (Column::Words("MACHINE"), |_, facts| facts.machines_text()),
     (Column::Number("RUN TIME"), |_, facts| facts.run_ms.map(words::duration)),
     (Column::Number("AGE"), age),
@@ -27,7 +29,8 @@ const COLUMNS: [(Column<'_>, Cell); 9] = [
 
 /// Formats the jobs that have an overview. A column appears only if some job has a value for it.
 pub fn table(jobs: &[JobSummary]) -> String {
-    let jobs: Vec<_> = jobs.iter().filter_map(|job| Some((job, job.overview.as_deref()?))).collect();
+    let jobs: Vec<_> =
+        jobs.iter().filter_map(|job| Some((job, job.overview.as_deref()?))).collect();
     let (columns, cells): (Vec<Column>, Vec<Cell>) = COLUMNS
         .into_iter()
         .filter(|(_, cell)| jobs.iter().any(|(job, facts)| cell(job, facts).is_some()))
@@ -45,10 +48,13 @@ fn title(job: &JobSummary, facts: &JobOverview) -> Option<String> {
 }
 
 fn age(job: &JobSummary, _: &JobOverview) -> Option<String> {
-    output::width().is_none_or(|width| width >= WIDTH_FOR_AGE).then(|| times::age(&json!(job.created)))
+    output::width()
+        .is_none_or(|width| width >= WIDTH_FOR_AGE)
+        .then(|| times::age(&json!(job.created)))
 }
 
-/// The place in the queue until the job starts, and then the counts of a job with several tasks: `7/10, 2 failed`.
+/// The place in the queue until the job starts, and then the counts of a job with several tasks:
+/// `7/10, 2 failed`.
 fn progress(job: &JobSummary, facts: &JobOverview) -> Option<String> {
     if let Some(queue) = job.queue
         && facts.run_ms.is_none()
@@ -70,7 +76,9 @@ fn position(QueuePosition { place, in_ms }: QueuePosition) -> String {
     match in_ms {
         None => place.to_string(),
         // Round to the nearest hour: a wait of 1 h 59 min is not one of about an hour.
-        Some(ms @ HOUR_MS..) => format!("{place}, in ~{}", words::age(ms.saturating_add(HOUR_MS / 2))),
+        Some(ms @ HOUR_MS..) => {
+            format!("{place}, in ~{}", words::age(ms.saturating_add(HOUR_MS / 2)))
+        }
         Some(ms) => format!("{place}, in ~{}", words::age(ms)),
     }
 }

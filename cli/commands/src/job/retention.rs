@@ -43,7 +43,11 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
     let client = client(common)?;
     let Some(keep) = keep else {
         let found = client.get("/lote/retention").await?;
-        return output::say(common.output, &found, &said(JobRetention::deserialize(&found)?.keep_ms));
+        return output::say(
+            common.output,
+            &found,
+            &said(JobRetention::deserialize(&found)?.keep_ms),
+        );
     };
     let keep_ms = match keep {
         Keep::Always => None,
@@ -56,8 +60,9 @@ pub async fn main(retention: &Retention) -> anyhow::Result<()> {
             .context("the coordinator did not name the jobs that would be deleted")?;
         if gone.jobs != 0 {
             bail!(
-                "{} job(s) ended more than {} ago and would be deleted now, with their tasks and files; the oldest: {}. \
-                 `lote job set JOB --keep true` keeps one, `lote job retention {} --yes` deletes them",
+                "{} job(s) ended more than {} ago and would be deleted now, with their tasks and \
+                 files; the oldest: {}. `lote job set JOB --keep true` keeps one, `lote job \
+                 retention {} --yes` deletes them",
                 gone.jobs,
                 words::duration(ms),
                 one_line(&gone.oldest.join(", ")),
@@ -81,7 +86,10 @@ fn typed(ms: u64) -> String {
 fn said(keep_ms: Option<u64>) -> String {
     match keep_ms {
         Some(ms) => {
-            format!("jobs are deleted {} after their end, but for those with --keep", words::duration(ms))
+            format!(
+                "jobs are deleted {} after their end, but for those with --keep",
+                words::duration(ms)
+            )
         }
         None => "jobs are kept until you delete them".to_owned(),
     }

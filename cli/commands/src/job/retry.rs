@@ -1,5 +1,6 @@
-//! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its files. The coordinator creates the retry;
-//! the CLI sends the changed files and a voucher (a local worker's confirmation of the caller's identity).
+//! `lote job retry`: runs a job's failed or named tasks again, with the current versions of its
+//! files. The coordinator creates the retry; the CLI sends the changed files and a voucher (a local
+//! worker's confirmation of the caller's identity).
 
 use super::set::NewSize;
 use anyhow::ensure;
@@ -23,7 +24,8 @@ const CHOSEN_MAX: u64 = 10_000;
 pub struct Retry {
     /// Id of the job, @NUMBER or @last
     job: String,
-    /// Make a job of its own with this id [default: the retry is a part of the job, and is also known as JOB-retry-1]
+    /// Make a job of its own with this id [default: the retry is a part of the job, and is also
+    /// known as JOB-retry-1]
     #[arg(long)]
     id: Option<String>,
     /// Only tasks of this group, as numbered by `lote job failures`
@@ -67,7 +69,11 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
     };
     let plan = plan(&client, &request).await?;
     if plan.tasks == 0 {
-        output::say(output, &json!({ "job": name, "tasks": 0 }), &format!("no task of {name} failed"))?;
+        output::say(
+            output,
+            &json!({ "job": name, "tasks": 0 }),
+            &format!("no task of {name} failed"),
+        )?;
         return Ok(ExitCode::SUCCESS);
     }
     let Retried { job, tasks, waiting_again, .. } = if plan.parts.is_empty() {
@@ -77,28 +83,39 @@ pub async fn main(retry: &Retry) -> anyhow::Result<ExitCode> {
     };
     if let Some(collected) = Collected::of(&client, name) {
         let command = collected.command(retry.id.as_ref().unwrap_or(name));
-        eprintln!("lote: a retry does not repeat --collect; when it has ended, `{command}` brings its files");
+        eprintln!(
+            "lote: a retry does not repeat --collect; when it has ended, `{command}` brings its \
+             files"
+        );
     }
     if retry.wait {
         return follow::progress::wait(&client, &job, output).await;
     }
-    let next = hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
+    let next =
+        hints::next_step(format!("`lote job wait {job}` follows it"), &format!("tasks/{job}"));
     let text = format!("job {job}: {tasks} task(s) run again; {next}");
-    output::say(output, &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }), &text)?;
+    output::say(
+        output,
+        &json!({ "job": job, "tasks": tasks, "waitingAgain": waiting_again }),
+        &text,
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Retries a job that `--resume` has extended, one submission at a time, because each submission has its own files.
+/// Retries a job that `--resume` has extended, one submission at a time, because each submission
+/// has its own files.
 async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow::Result<Retried> {
     ensure!(
         request.id.is_none() || plan.parts.len() == 1,
-        "--id makes one job, but these tasks come from several submissions ({}); leave it out, or choose tasks with --tasks",
+        "--id makes one job, but these tasks come from several submissions ({}); leave it out, or \
+         choose tasks with --tasks",
         plan.parts.join(", ")
     );
     let mut all = Retried { job: request.job.clone(), ..Retried::default() };
     for part in &plan.parts {
         let one =
-            with_new_files(client, Request { part: Some(part.clone()), ..request.clone() }, plan).await?;
+            with_new_files(client, Request { part: Some(part.clone()), ..request.clone() }, plan)
+                .await?;
         all.tasks += one.tasks;
         all.waiting_again.extend(one.waiting_again);
         match plan.parts.len() {
@@ -110,7 +127,11 @@ async fn by_parts(client: &Client, request: &Request, plan: &Retried) -> anyhow:
 }
 
 /// Sends the files that have changed, and runs the tasks again.
-async fn with_new_files(client: &Client, mut request: Request, plan: &Retried) -> anyhow::Result<Retried> {
+async fn with_new_files(
+    client: &Client,
+    mut request: Request,
+    plan: &Retried,
+) -> anyhow::Result<Retried> {
     let name = request.part.clone().unwrap_or_else(|| request.job.clone());
     let old = client.get(&format!("/jobs/{}", part(&name))).await?;
     let mut changes = match files::of_job(&old) {
@@ -121,7 +142,10 @@ async fn with_new_files(client: &Client, mut request: Request, plan: &Retried) -
         eprintln!("lote: {told}");
     }
     if plan.has_text {
-        eprintln!("lote: what came by standard input runs as it was; submit the job again if it has changed");
+        eprintln!(
+            "lote: what came by standard input runs as it was; submit the job again if it has \
+             changed"
+        );
     }
     if let Some(changes) = changes.as_mut().filter(|changes| !changes.is_empty()) {
         request.files = Some(changes.send(client).await?);

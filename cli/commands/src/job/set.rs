@@ -74,8 +74,9 @@ impl NewSize {
 impl Set {
     /// The changes that the Batch API takes.
     fn patch(&self) -> Map<String, Value> {
-        let constraints =
-            self.time_limit.map(|Seconds(limit)| json!({ "maxWallClockTime": format!("PT{limit}S") }));
+        let constraints = self
+            .time_limit
+            .map(|Seconds(limit)| json!({ "maxWallClockTime": format!("PT{limit}S") }));
         let members = [
             ("priority", self.priority.map(Value::from)),
             ("maxParallelTasks", self.max_parallel.map(Value::from)),
@@ -92,7 +93,8 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
     let needs = set.size.with_time_limit(set.task_time_limit);
     ensure!(
         !patch.is_empty() || !needs.is_empty() || set.may_idle.is_some(),
-        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, --cores, --memory, --gpus, --may-idle, --share or --keep"
+        "nothing to change: give --priority, --max-parallel, --time-limit, --task-time-limit, \
+         --cores, --memory, --gpus, --may-idle, --share or --keep"
     );
 
     let client = client(&set.common)?;
@@ -115,7 +117,9 @@ pub async fn main(set: &Set) -> anyhow::Result<()> {
     if !needs.is_empty() {
         changed["needs"] = json!(needs);
         notes.extend(
-            change_needs(&client, &job, &NeedsChange { needs, ..NeedsChange::default() }).await?.warnings,
+            change_needs(&client, &job, &NeedsChange { needs, ..NeedsChange::default() })
+                .await?
+                .warnings,
         );
     }
     if !patch.is_empty() {
@@ -133,7 +137,8 @@ fn run_ids<'a>(job: &'a str, runs: &'a Runs) -> impl Iterator<Item = &'a str> {
     [job].into_iter().chain(runs.retries.iter().map(String::as_str))
 }
 
-/// Refuses a `--time-limit` that would end a run at once. Otherwise returns a note on what the limit means.
+/// Refuses a `--time-limit` that would end a run at once. Otherwise returns a note on what the
+/// limit means.
 async fn check_deadline(
     client: &Client,
     job: &str,
@@ -154,18 +159,21 @@ async fn check_deadline(
         let left_ms = limit.0.saturating_mul(1_000).saturating_sub(age_ms);
         ensure!(
             left_ms > 0,
-            "--time-limit counts from the job's creation, {} ago, so {limit} has already passed; {OTHER_OPTION}",
+            "--time-limit counts from the job's creation, {} ago, so {limit} has already passed; \
+             {OTHER_OPTION}",
             words::duration(age_ms)
         );
         let left = words::duration(left_ms);
         return Ok(Some(format!(
-            "the whole job ends in {left}, {limit} after its creation, even if it still waits; {OTHER_OPTION}"
+            "the whole job ends in {left}, {limit} after its creation, even if it still waits; \
+             {OTHER_OPTION}"
         )));
     }
     Ok(None)
 }
 
-/// Patches a job, its retries and its resumed runs. For a run that has ended, only `share` and `keep` are changed.
+/// Patches a job, its retries and its resumed runs. For a run that has ended, only `share` and
+/// `keep` are changed.
 async fn patch_runs(
     client: &Client,
     job: &str,
@@ -179,7 +187,9 @@ async fn patch_runs(
         let path = format!("/jobs/{}", part(run));
         match client.patch(&path, &json!(patch)).await {
             Err(error)
-                if code_of(&error) == "JobCompleted" && !runs.retries.is_empty() && run != runs.current =>
+                if code_of(&error) == "JobCompleted"
+                    && !runs.retries.is_empty()
+                    && run != runs.current =>
             {
                 if !lasting.is_empty() {
                     client.patch(&path, &json!(lasting)).await?;

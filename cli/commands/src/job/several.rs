@@ -1,4 +1,5 @@
-//! `lote job cancel`, `delete`, `hold` and `release`: acts on one or more jobs, and reports the outcome for each.
+//! `lote job cancel`, `delete`, `hold` and `release`: acts on one or more jobs, and reports the
+//! outcome for each.
 
 use crate::job::list::{CALLS_AT_ONCE, Filter, newest};
 use anyhow::{Context, bail};
@@ -16,7 +17,8 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 
 /// A job in one of these states can be cancelled.
-const OPEN: [JobStatus; 4] = [JobStatus::Running, JobStatus::Waiting, JobStatus::Idle, JobStatus::Disabled];
+const OPEN: [JobStatus; 4] =
+    [JobStatus::Running, JobStatus::Waiting, JobStatus::Idle, JobStatus::Disabled];
 
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
@@ -75,8 +77,11 @@ impl JobAction {
                     .into_iter()
                     .chain(lote_client::jobs::runs::of(client, job).await?.retries)
                 {
-                    match client.post(&format!("/jobs/{}/terminate", part(&run)), &json!({})).await {
-                        Err(error) if ["JobCompleted", "JobBeingTerminated"].contains(&code_of(&error)) => {}
+                    match client.post(&format!("/jobs/{}/terminate", part(&run)), &json!({})).await
+                    {
+                        Err(error)
+                            if ["JobCompleted", "JobBeingTerminated"]
+                                .contains(&code_of(&error)) => {}
                         ends => outcome = ends.map(|_| "ends")?,
                     }
                 }
@@ -94,13 +99,15 @@ impl JobAction {
                     details.and_then(|details| details.with_retries)
                 {
                     eprintln!(
-                        "lote: results of job {job} have not come back. Stored ones stay for seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`"
+                        "lote: results of job {job} have not come back. Stored ones stay for \
+                         seven days: `lote job pull {number}` takes `--to FOLDER` or `--discard`"
                     );
                 }
                 Ok("is being removed".to_owned())
             }
             JobAction::Hold => {
-                lote_client::jobs::start::change(client, job, &StartChange::Hold(Vec::new())).await?;
+                lote_client::jobs::start::change(client, job, &StartChange::Hold(Vec::new()))
+                    .await?;
                 Ok("starts no more tasks; `lote job release` lets it continue".to_owned())
             }
             JobAction::Release => Ok(lote_client::jobs::start::released(
@@ -138,7 +145,9 @@ pub async fn cancel(cancel: &Cancel) -> anyhow::Result<ExitCode> {
     };
 
     let job = &reference::exact(&client, job).await?;
-    let Some(first) = cancel.tasks.first() else { return one(&client, output, JobAction::Cancel, job).await };
+    let Some(first) = cancel.tasks.first() else {
+        return one(&client, output, JobAction::Cancel, job).await;
+    };
     if !first.starts_with('@') && is_task(&client, job, first).await? {
         return tasks(&client, output, job, &cancel.tasks).await;
     }
@@ -152,9 +161,15 @@ pub async fn release(Release { job, restored, common }: Release) -> anyhow::Resu
     }
 
     let answer = client(&common)?.post(RELEASE_RESTORED_PATH, &json!({})).await?;
-    let answer: ReleasedJobs = serde_json::from_slice(&answer).context("reading the released jobs")?;
-    let lines: Vec<String> = answer.released.iter().map(|job| format!("job {job} is released")).collect();
-    let text = if lines.is_empty() { "no job is held since a restore".to_owned() } else { lines.join("\n") };
+    let answer: ReleasedJobs =
+        serde_json::from_slice(&answer).context("reading the released jobs")?;
+    let lines: Vec<String> =
+        answer.released.iter().map(|job| format!("job {job} is released")).collect();
+    let text = if lines.is_empty() {
+        "no job is held since a restore".to_owned()
+    } else {
+        lines.join("\n")
+    };
     output::say(common.output, &json!(answer), &text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -162,19 +177,31 @@ pub async fn release(Release { job, restored, common }: Release) -> anyhow::Resu
 pub async fn main(deed: JobAction, jobs: &Jobs) -> anyhow::Result<ExitCode> {
     let client = client(&jobs.common)?;
     match jobs.job.as_slice() {
-        [job] => one(&client, jobs.common.output, deed, &reference::exact(&client, job).await?).await,
+        [job] => {
+            one(&client, jobs.common.output, deed, &reference::exact(&client, job).await?).await
+        }
         several => each(&client, jobs.common.output, deed, several).await,
     }
 }
 
-async fn one(client: &Client, output: Output, deed: JobAction, job: &str) -> anyhow::Result<ExitCode> {
+async fn one(
+    client: &Client,
+    output: Output,
+    deed: JobAction,
+    job: &str,
+) -> anyhow::Result<ExitCode> {
     let outcome = deed.apply(client, job).await?;
     output::say(output, &json!({ deed.name(): job }), &format!("job {job} {outcome}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Applies the action to each job, and continues after a failure.
-async fn each(client: &Client, output: Output, deed: JobAction, jobs: &[String]) -> anyhow::Result<ExitCode> {
+async fn each(
+    client: &Client,
+    output: Output,
+    deed: JobAction,
+    jobs: &[String],
+) -> anyhow::Result<ExitCode> {
     let calls = stream::iter(jobs).map(|word| async move {
         match reference::exact(client, word).await {
             Ok(job) => (job.clone(), deed.apply(client, &job).await),
@@ -219,13 +246,19 @@ async fn is_task(client: &Client, job: &str, word: &str) -> anyhow::Result<bool>
     }
     if !found(client.get(&format!("/jobs/{}", part(word))).await)? {
         bail!(
-            "`{word}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and `lote job list` show them"
+            "`{word}` is neither a task of the job `{job}` nor a job; `lote job tasks {job}` and \
+             `lote job list` show them"
         );
     }
     Ok(false)
 }
 
-async fn tasks(client: &Client, output: Output, job: &str, tasks: &[String]) -> anyhow::Result<ExitCode> {
+async fn tasks(
+    client: &Client,
+    output: Output,
+    job: &str,
+    tasks: &[String],
+) -> anyhow::Result<ExitCode> {
     let latest = &Latest::of(client, job).await?;
     let calls = stream::iter(tasks).map(|task| async move {
         let path = format!("/jobs/{}/tasks/{}/terminate", part(latest.run(task)), part(task));

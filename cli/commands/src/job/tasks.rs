@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// Maximum number of tasks in the table.
 const SHOWN_MAX: usize = 10_000;
-/// How long to wait for usage figures. Workers collect the usage of short tasks for two seconds before they report it.
+/// How long to wait for usage figures. Workers collect the usage of short tasks for two seconds
+/// before they report it.
 const USAGE_WITHIN: Duration = Duration::from_millis(2_300);
 const CSV_COLUMNS: [&str; 8] =
     ["task", "input", "result", "exitCode", "seconds", "peakMemoryMiB", "machine", "command"];
@@ -80,7 +81,8 @@ pub async fn main(tasks: &Tasks) -> anyhow::Result<()> {
         let machines = machines_of(&client, &found).await;
         let has_ended = runs::of(&client, &job).await?.state == JobState::Completed;
         let (columns, rows) = table(&found, &machines, has_ended);
-        let text = if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
+        let text =
+            if rows.is_empty() { "no tasks".to_owned() } else { output::table(&columns, &rows) };
         println!("{text}");
     }
     if found.len() == SHOWN_MAX {
@@ -118,7 +120,8 @@ async fn print_csv(tasks: &Tasks) -> anyhow::Result<()> {
 
 /// Maps the nodes of these tasks to their machines. Removed nodes are left out.
 async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, String> {
-    let mut pools: Vec<&str> = tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
+    let mut pools: Vec<&str> =
+        tasks.iter().filter_map(|task| task["nodeInfo"]["poolId"].as_str()).collect();
     pools.sort_unstable();
     pools.dedup();
     let mut machines = BTreeMap::new();
@@ -128,7 +131,8 @@ async fn machines_of(client: &Client, tasks: &[Value]) -> BTreeMap<String, Strin
     machines
 }
 
-/// Builds the task table. The columns for the reason and the name appear only if some task has a value for them.
+/// Builds the task table. The columns for the reason and the name appear only if some task has a
+/// value for them.
 fn table(
     tasks: &[Value],
     machines: &BTreeMap<String, String>,
@@ -149,7 +153,8 @@ fn table(
     let have_names = tasks.iter().any(|task| task["displayName"].is_string());
     let row = |task: &Value| {
         let info = &task["executionInfo"];
-        let state = task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
+        let state =
+            task["state"].as_str().and_then(TaskState::from_name).unwrap_or(TaskState::Active);
         let status = TaskStatus::of(state, info["result"] == "failure", job_has_ended);
         let node = cell(&task["nodeInfo"]["nodeId"]);
         let machine = plain_sentence(machines.get(&node).unwrap_or(&node));
@@ -194,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_task_is_a_line() {
-        let times = json!({ "startTime": "2026-12-22T18:46:35Z", "endTime": "2026-12-22T18:46:35.2Z" });
+        let times =
+            json!({ "startTime": "2026-12-22T18:46:35Z", "endTime": "2026-12-22T18:46:35.2Z" });
         let mut failed = json!({ "id": "7", "state": "completed", "executionInfo": times, "nodeInfo": { "nodeId": "tvm-1" } });
         failed["executionInfo"]["result"] = json!("failure");
         failed["executionInfo"]["exitCode"] = json!(1);

@@ -14,8 +14,8 @@ const DAY_S: u64 = 24 * 60 * 60;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Token {
-    /// Create a token and print it; it cannot be shown again. Use it as a bearer token, or as IDENTITY_HEADER or
-    /// AZURE_CLIENT_SECRET with `DefaultAzureCredential`.
+    /// Create a token and print it; it cannot be shown again. Use it as a bearer token, or as
+    /// IDENTITY_HEADER or AZURE_CLIENT_SECRET with `DefaultAzureCredential`.
     Issue {
         /// Name of the token: letters, digits, `-`, `_` and `.`
         name: String,
@@ -25,7 +25,8 @@ pub enum Token {
         /// Allow access to this job, its tasks and their files only
         #[arg(long, value_name = "JOB")]
         job: Option<String>,
-        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the key that signed it is removed
+        /// How long the token is valid, e.g. 12h, 30d. It ends earlier if the key that signed it is
+        /// removed
         #[arg(long, default_value = "30d")]
         expires: Seconds,
         #[command(flatten)]
@@ -81,7 +82,11 @@ pub async fn main(command: Token) -> anyhow::Result<ExitCode> {
         }
         Token::Revoke { name, common } => {
             client(&common)?.delete(&format!("/lote/access/{}", part(&name))).await?;
-            output::say(common.output, &json!({ "revoked": name }), &format!("token {name} is revoked"))?;
+            output::say(
+                common.output,
+                &json!({ "revoked": name }),
+                &format!("token {name} is revoked"),
+            )?;
         }
     }
     Ok(ExitCode::SUCCESS)

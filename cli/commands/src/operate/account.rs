@@ -20,7 +20,8 @@ pub enum Account {
     Add {
         /// 3 to 24 lowercase letters and digits
         name: String,
-        /// Folder to create with the account's `lote.env`. Commands take it as `--data-dir FOLDER` [default: ./NAME]
+        /// Folder to create with the account's `lote.env`. Commands take it as `--data-dir FOLDER`
+        /// [default: ./NAME]
         #[arg(long, value_name = "FOLDER")]
         to: Option<PathBuf>,
         #[command(flatten)]
@@ -31,7 +32,8 @@ pub enum Account {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the first account is for all.
+    /// Let a user of the machines use an account. They choose it with `LOTE_ACCOUNT=NAME`; the
+    /// first account is for all.
     Allow {
         /// Name of the account
         name: String,
@@ -76,7 +78,8 @@ pub enum Key {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made with it.
+    /// Remove a key. Programs that use it are refused, and so are signed URLs and task tokens made
+    /// with it.
     Remove {
         /// Id of the key, from `lote account key list`
         id: String,
@@ -109,7 +112,13 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                         operator.to_owned(),
                     ]
                 };
-                output::list(common.output, "accounts", &accounts, &["ACCOUNT", "POOLS", "JOBS", ""], row)?;
+                output::list(
+                    common.output,
+                    "accounts",
+                    &accounts,
+                    &["ACCOUNT", "POOLS", "JOBS", ""],
+                    row,
+                )?;
                 return Ok(ExitCode::SUCCESS);
             }
             Account::Allow { name, user, common } => {
@@ -125,8 +134,14 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 return Ok(ExitCode::SUCCESS);
             }
             Account::Remove { name, common } => {
-                client(&common)?.delete(&format!("/lote/accounts/{}", lote_client::part(&name))).await?;
-                say(common.output, &json!({ "removed": name }), &format!("account {name} is removed"))?;
+                client(&common)?
+                    .delete(&format!("/lote/accounts/{}", lote_client::part(&name)))
+                    .await?;
+                say(
+                    common.output,
+                    &json!({ "removed": name }),
+                    &format!("account {name} is removed"),
+                )?;
                 return Ok(ExitCode::SUCCESS);
             }
         };
@@ -137,7 +152,8 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 say(common.output, &json!(made), &made.key)?;
                 if common.output == Output::Text {
                     eprintln!(
-                        "lote: key {} is good from now on, and so is the one before until it is removed",
+                        "lote: key {} is good from now on, and so is the one before until it is \
+                         removed",
                         made.id
                     );
                 }
@@ -154,7 +170,9 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
                 }
             }
             Key::Remove { id, common } => {
-                client(&common)?.delete(&format!("/lote/account/keys/{}", lote_client::part(&id))).await?;
+                client(&common)?
+                    .delete(&format!("/lote/account/keys/{}", lote_client::part(&id)))
+                    .await?;
                 say(common.output, &json!({ "removed": id }), &format!("key {id} is removed"))?;
             }
         }
@@ -165,11 +183,17 @@ pub fn main(command: Account) -> anyhow::Result<ExitCode> {
 /// Creates an account, and the folder with its client settings.
 async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Result<()> {
     let client = client(common)?;
-    ensure!(!folder.exists(), "{} is there already; choose another folder with --to", folder.display());
+    ensure!(
+        !folder.exists(),
+        "{} is there already; choose another folder with --to",
+        folder.display()
+    );
     let is_https = client.batch_endpoint.starts_with("https:");
     let authority = common.data_dir.join(CA_FILE);
     let authority = is_https
-        .then(|| std::fs::read(&authority).with_context(|| format!("reading {}", authority.display())))
+        .then(|| {
+            std::fs::read(&authority).with_context(|| format!("reading {}", authority.display()))
+        })
         .transpose()?;
     // Create the folder before the account, because the cluster returns the key only once.
     std::fs::create_dir_all(folder.parent().unwrap_or(folder))
@@ -182,7 +206,10 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         let made = client.post(&path, &json!({})).await?;
         let written = write_settings(&client, &folder, name, &made, authority.as_deref());
         if written.is_err() {
-            client.delete(&path).await.context("removing the account, whose key could not be written")?;
+            client
+                .delete(&path)
+                .await
+                .context("removing the account, whose key could not be written")?;
         }
         written
     };
@@ -194,7 +221,11 @@ async fn add(name: &str, folder: &Path, common: &ClientOptions) -> anyhow::Resul
         }
     };
     let told = json!({ "name": name, "settings": file });
-    say(common.output, &told, &format!("account {name} is there; its users need {}", folder.display()))
+    say(
+        common.output,
+        &told,
+        &format!("account {name} is there; its users need {}", folder.display()),
+    )
 }
 
 /// Writes the new account's `lote.env`, and returns its path.
@@ -205,7 +236,8 @@ fn write_settings(
     made: &[u8],
     authority: Option<&[u8]>,
 ) -> anyhow::Result<PathBuf> {
-    let NewAccount { key, .. } = serde_json::from_slice(made).context("reading the new account's key")?;
+    let NewAccount { key, .. } =
+        serde_json::from_slice(made).context("reading the new account's key")?;
     let account = data_dir::Account { name: name.to_owned(), key };
     let ca_file = authority.map(|_| folder.join(CA_FILE));
     if let Some((file, authority)) = ca_file.as_ref().zip(authority) {
@@ -223,7 +255,8 @@ fn write_settings(
     Ok(file)
 }
 
-/// Derives another account's Blob endpoint from ours, which has the account in its path or in its host name.
+/// Derives another account's Blob endpoint from ours, which has the account in its path or in its
+/// host name.
 fn blob_of(endpoint: &str, ours: &str, other: &str) -> String {
     match endpoint.strip_suffix(&format!("/{ours}")) {
         Some(base) => format!("{base}/{other}"),

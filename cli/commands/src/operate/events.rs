@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// The long-poll timeout for new events, in seconds.
 const WAIT: u64 = 20;
-/// Maximum number of pages to fetch. This covers a coordinator's stored events, unless new events arrive faster than they are read.
+/// Maximum number of pages to fetch. This covers a coordinator's stored events, unless new events
+/// arrive faster than they are read.
 const PAGES_MAX: usize = 20;
 /// Maximum number of audit log entries to show.
 const AUDITED: usize = 1_000;
@@ -149,8 +150,10 @@ async fn ask(
 fn line(event: &DiagnosticEvent) -> String {
     let task = &event.properties;
     let name = event.operation_name.trim_end_matches("Event");
-    let mut line =
-        format!("{} {name:<18} {}/{} attempt {}", event.time, task.job_id, task.id, task.system_task_version);
+    let mut line = format!(
+        "{} {name:<18} {}/{} attempt {}",
+        event.time, task.job_id, task.id, task.system_task_version
+    );
 
     if let Some(node) = &task.node_info.node_id {
         line.push_str(&format!(" on {}", plain_sentence(node)));
@@ -174,7 +177,8 @@ mod tests {
         let event = json!({ "time": "noon", "operationName": "TaskFailEvent", "properties": {
             "jobId": "j", "id": "t", "systemTaskVersion": 2, "nodeInfo": { "nodeId": "tvm-1" },
             "executionInfo": { "exitCode": 3, "schedulingError": { "code": "FailureExitCode" } } } });
-        let expected = "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
+        let expected =
+            "noon TaskFail           j/t attempt 2 on tvm-1, exit code 3, FailureExitCode";
         assert_eq!(line(&DiagnosticEvent::deserialize(&event).unwrap()), expected);
         let entry = json!({ "time": "noon", "first": "dawn", "count": 2, "kind": "person", "by": "anna",
             "action": "retry tasks", "object": "fit" });

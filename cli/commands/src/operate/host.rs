@@ -40,7 +40,8 @@ async fn fetch(client: &Client, host: &str) -> anyhow::Result<Value> {
 fn facts(details: &HostDetails) -> String {
     let summary = &details.summary;
     let ago = |at: &str| times::ago(&at.into());
-    let state = if details.is_removed { "removed".to_owned() } else { or_dash(summary.state.as_ref()) };
+    let state =
+        if details.is_removed { "removed".to_owned() } else { or_dash(summary.state.as_ref()) };
     let drain = summary
         .drain
         .as_ref()
@@ -86,16 +87,27 @@ fn describe(phase: RebootPhase) -> String {
 
 fn jobs(jobs: &[JobOnHost]) -> String {
     let row = |job: &JobOnHost| {
-        vec![job.number.to_string(), one_line(&job.job), or_dash(job.owner.as_ref()), job.tasks.to_string()]
+        vec![
+            job.number.to_string(),
+            one_line(&job.job),
+            or_dash(job.owner.as_ref()),
+            job.tasks.to_string(),
+        ]
     };
-    let columns =
-        [Column::Number("NUMBER"), Column::Name("JOB"), Column::Whole("OWNER"), Column::Number("TASKS")];
+    let columns = [
+        Column::Number("NUMBER"),
+        Column::Name("JOB"),
+        Column::Whole("OWNER"),
+        Column::Number("TASKS"),
+    ];
     output::table(&columns, &jobs.iter().map(row).collect::<Vec<_>>())
 }
 
 fn history(details: &HostDetails) -> String {
     let entries = match details.history.as_deref() {
-        None => return "the history begins at cluster version 12 (`lote upgrade status`)".to_owned(),
+        None => {
+            return "the history begins at cluster version 12 (`lote upgrade status`)".to_owned();
+        }
         Some([]) => return "no events yet".to_owned(),
         Some(entries) => entries,
     };
@@ -115,7 +127,8 @@ pub async fn reboot(
     let plan = match before.tasks {
         0 => format!("{host} reboots now, and gets tasks again when it is back"),
         tasks => format!(
-            "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` takes that back",
+            "{host} gets no more tasks, and reboots when its {tasks} task(s) have ended; `{}` \
+             takes that back",
             common.host_command("resume", host)
         ),
     };
@@ -124,8 +137,9 @@ pub async fn reboot(
     }
 
     eprintln!("{plan}");
-    let after =
-        wait_for_end(&client, &peer).await.with_context(|| format!("waiting for the reboot of {host}"))?;
+    let after = wait_for_end(&client, &peer)
+        .await
+        .with_context(|| format!("waiting for the reboot of {host}"))?;
     let drain = after.summary.drain.map(|drain| one_line(&drain.reason));
     if after.reboots == before.reboots {
         bail!(
@@ -156,7 +170,10 @@ async fn wait_for_end(client: &Client, peer: &str) -> anyhow::Result<HostDetails
         match details.reboot {
             None => return Ok(details),
             Some(RebootPhase::Overdue) => {
-                bail!("{}; the worker is resumed if it still returns", describe(RebootPhase::Overdue))
+                bail!(
+                    "{}; the worker is resumed if it still returns",
+                    describe(RebootPhase::Overdue)
+                )
             }
             Some(RebootPhase::Requested | RebootPhase::Issued) => {}
         }

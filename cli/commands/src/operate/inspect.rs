@@ -18,7 +18,8 @@ use std::process::ExitCode;
 
 /// Maximum number of nodes whose failures are shown.
 const FAILURES_SHOWN: usize = 3;
-const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks; ask that one for more (`lote status` shows who leads)";
+const NOT_THE_LEADER: &str = "another coordinator leads and gives out its tasks; ask that one for \
+                              more (`lote status` shows who leads)";
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
@@ -63,7 +64,10 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(show(arguments))?.map(|()| ExitCode::SUCCESS)
 }
 
-pub async fn show_job(job: String, ClientOptions { data_dir, output }: ClientOptions) -> anyhow::Result<()> {
+pub async fn show_job(
+    job: String,
+    ClientOptions { data_dir, output }: ClientOptions,
+) -> anyhow::Result<()> {
     show(Arguments { data_dir, output, subject: Subject::Job { job } }).await
 }
 
@@ -71,7 +75,9 @@ async fn show(arguments: Arguments) -> anyhow::Result<()> {
     let client = Client::of(&arguments.data_dir)?;
     let output = arguments.output;
     match &arguments.subject {
-        Subject::Job { job } => print_job(&client, &reference::to_read(&client, job).await?, output).await,
+        Subject::Job { job } => {
+            print_job(&client, &reference::to_read(&client, job).await?, output).await
+        }
         Subject::Task { job, task } => {
             print_task(&client, &reference::to_read(&client, job).await?, task, output).await
         }
@@ -130,11 +136,13 @@ struct TaskCommand {
 }
 
 async fn print_task(client: &Client, job: &str, task: &str, output: Output) -> anyhow::Result<()> {
-    // Inspect the task's latest run. Fall back to the first run if the caller may not read the job's tasks.
+    // Inspect the task's latest run. Fall back to the first run if the caller may not read the
+    // job's tasks.
     let run = runs::of_task(client, job, task).await.unwrap_or_else(|_| job.to_owned());
     let mut answer = inspect(client, &format!("tasks/{run}/{task}")).await?;
     let path = format!("/jobs/{}/tasks/{}", part(&run), part(task));
-    let command: TaskCommand = client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
+    let command: TaskCommand =
+        client.fetch(&format!("{path}?$select=commandLine,displayName")).await?;
     let used = usage(client, &path).await;
 
     let machines = Vec::<MachineUse>::deserialize(&used).unwrap_or_default();
@@ -221,10 +229,9 @@ fn job_counts(job: &JobDetails) -> Vec<String> {
 fn waiting_tasks(job: &JobDetails, active_in_run: u64) -> Vec<String> {
     let mut lines = vec![String::new()];
     let given = active_in_run.saturating_sub(job.waiting.iter().map(|waiting| waiting.tasks).sum());
-    let rows = job
-        .waiting
-        .iter()
-        .map(|one| vec![one.tasks.to_string(), one_line(&one.example), plain_sentence(&one.because)]);
+    let rows = job.waiting.iter().map(|one| {
+        vec![one.tasks.to_string(), one_line(&one.example), plain_sentence(&one.because)]
+    });
     let none = if given > 0 { "no other task waits" } else { "no task waits" };
     lines.push(table_or(none, &["TASKS", "FIRST", "WAITS BECAUSE"], rows));
     if given > 0 {
@@ -238,8 +245,12 @@ fn job_notes(job: &JobDetails, used: Option<JobUse>) -> Vec<String> {
     lines.extend(used.iter().flat_map(|used| &used.idle).map(|warning| one_line(warning)));
     lines.extend(used.filter(|used| used.measured > 0).map(|used| used.to_string()));
     lines.extend(job.turn.clone());
-    lines
-        .extend(job.results.iter().flat_map(|report| report.sentences(&job.job)).map(|line| one_line(&line)));
+    lines.extend(
+        job.results
+            .iter()
+            .flat_map(|report| report.sentences(&job.job))
+            .map(|line| one_line(&line)),
+    );
     for waiting in &job.waiting {
         if let Some(why) = &waiting.for_ever {
             lines.push(one_line(&format!("{} waits for ever: {why}", waiting.example)));
@@ -266,16 +277,24 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
         ("waits for ever", task.waits_for_ever.as_deref()),
         ("failed with", failure.as_deref()),
     ];
-    lines
-        .extend(optional.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))));
-    lines.extend(machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))));
+    lines.extend(
+        optional
+            .into_iter()
+            .filter_map(|(name, text)| Some(format!("{name}: {}", one_line(text?)))),
+    );
+    lines.extend(
+        machines.iter().flat_map(MachineUse::lines).map(|line| format!("uses on {}", plain(&line))),
+    );
     if let Some(input) = &task.input {
         lines.push(format!("takes {} large files, {} bytes", input.files, input.bytes));
         lines.push(String::new());
         lines.push(table_or(
             "no node of the pool is known to hold any of it",
             &["NODE THAT HOLDS OF IT", "BYTES"],
-            input.held_by.iter().map(|held| vec![plain_sentence(&held.node), held.bytes.to_string()]),
+            input
+                .held_by
+                .iter()
+                .map(|held| vec![plain_sentence(&held.node), held.bytes.to_string()]),
         ));
     }
     lines.push(String::new());
@@ -301,8 +320,9 @@ fn of_task(task: TaskDetails, command: &TaskCommand, machines: &[MachineUse]) ->
 
 /// Describes the failures of a pool's nodes, one on each line.
 pub fn failures(pool: &PoolDetails) -> Vec<String> {
-    let line =
-        |node: &NodeSummary| Some(plain_sentence(&format!("{}: {}", node.node, node.failure.as_ref()?)));
+    let line = |node: &NodeSummary| {
+        Some(plain_sentence(&format!("{}: {}", node.node, node.failure.as_ref()?)))
+    };
     let mut failed = pool.nodes.iter().filter_map(line);
     let mut lines: Vec<String> = failed.by_ref().take(FAILURES_SHOWN).collect();
 
@@ -322,7 +342,9 @@ fn of_pool(pool: &PoolDetails) -> String {
         ("tasks ready", or_dash(pool.tasks_ready)),
     ]);
     lines.extend(pool.no_room.iter().map(|why| format!("gets no nodes: {why}")));
-    lines.extend(pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))));
+    lines.extend(
+        pool.resize_errors.iter().map(|error| format!("resize error: {}", one_line(error))),
+    );
     if let Some(run) = &pool.scaled_by_formula {
         lines.extend(aligned(&[
             ("formula ran", or_dash(run.last_run.as_ref())),
@@ -335,8 +357,17 @@ fn of_pool(pool: &PoolDetails) -> String {
     lines.push(String::new());
     lines.extend(pool.group.as_ref().map_or_else(|| vec![NOT_THE_LEADER.to_owned()], of_group));
 
-    let headings =
-        ["NODE", "STATE", "HOST", "SCHEDULING", "TAKES TASKS", "SLOTS", "RUNNING", "NOT STARTED", "ENDING"];
+    let headings = [
+        "NODE",
+        "STATE",
+        "HOST",
+        "SCHEDULING",
+        "TAKES TASKS",
+        "SLOTS",
+        "RUNNING",
+        "NOT STARTED",
+        "ENDING",
+    ];
     let rows = pool.nodes.iter().map(|node| {
         vec![
             plain_sentence(&node.node),
@@ -397,7 +428,11 @@ fn of_node(node: &NodeDetails) -> String {
         ]
     });
     lines.push(String::new());
-    lines.push(table_or("it holds no task", &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"], rows));
+    lines.push(table_or(
+        "it holds no task",
+        &["JOB", "TASK", "ATTEMPT", "SLOTS", "STARTED", "ENDING"],
+        rows,
+    ));
     lines.join("\n")
 }
 
@@ -425,6 +460,10 @@ mod tests {
             ATTEMPT  NODE   STARTED  ENDED  EXIT CODE  MEMORY   OUTCOME
             2        tvm-1  s        e      3          199 MiB  ended by itself, retried
             2 more: given back unstarted, or too long ago to be kept"]]
-        .assert_eq(&of_task(TaskDetails::deserialize(&found).unwrap(), &TaskCommand::default(), &[]));
+        .assert_eq(&of_task(
+            TaskDetails::deserialize(&found).unwrap(),
+            &TaskCommand::default(),
+            &[],
+        ));
     }
 }

@@ -12,17 +12,20 @@ use std::process::ExitCode;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Limit {
-    /// Set how many tasks may use this limit at the same time; tasks ask for it with `--needs NAME`.
+    /// Set how many tasks may use this limit at the same time; tasks ask for it with
+    /// `--needs NAME`.
     ///
-    /// `cores`, `memory` and `gpus` limit the resources of one person's running tasks: `lote limit set gpus --each 4`. `open-jobs`,
-    /// `waiting-tasks`, `storage`, `shells` and `connections` limit what one person may submit, store and keep open.
+    /// `cores`, `memory` and `gpus` limit the resources of one person's running tasks:
+    /// `lote limit set gpus --each 4`. `open-jobs`, `waiting-tasks`, `storage`, `shells` and
+    /// `connections` limit what one person may submit, store and keep open.
     Set {
         /// Letters, digits, `-`, `_` and `.`
         name: String,
         /// Most tasks that use it at the same time
         #[arg(required_unless_present = "each")]
         most: Option<u32>,
-        /// Limit for each person, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit per person
+        /// Limit for each person, e.g. 4, or 256G for `memory` and `storage`; `all` means no limit
+        /// per person
         #[arg(long, value_name = "N", value_parser = read_each)]
         each: Option<Each>,
         #[command(flatten)]
@@ -74,7 +77,9 @@ fn read_each(text: &str) -> Result<Each, String> {
                     .filter(|_| text.ends_with(char::is_alphabetic))
             };
             let each = text.parse().ok().map(Each::Number).or_else(|| memory().map(Each::Memory));
-            each.ok_or_else(|| "a number, an amount of memory like 256G, or `all` is expected".to_owned())
+            each.ok_or_else(|| {
+                "a number, an amount of memory like 256G, or `all` is expected".to_owned()
+            })
         }
     }
 }
@@ -84,7 +89,9 @@ fn told(name: &str, most: Option<u32>, each: Option<Each>) -> String {
     let most = most.map(|most| format!("{most} tasks may have `{name}` at a time"));
     let each = each.map(|each| match each {
         Each::Number(each) => format!("each person may have {each} of `{name}` at a time"),
-        Each::Memory(mib) => format!("each person may have {} of `{name}` at a time", Mib(mib.into())),
+        Each::Memory(mib) => {
+            format!("each person may have {} of `{name}` at a time", Mib(mib.into()))
+        }
         Each::All => format!("each person may have all of `{name}`"),
     });
     most.into_iter().chain(each).collect::<Vec<_>>().join("; ")
@@ -96,12 +103,15 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
             Limit::Set { name, most, each, common } => {
                 anyhow::ensure!(
                     counts_mib(&name) || !matches!(each, Some(Each::Memory(_))),
-                    "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a size"
+                    "--each of `{name}` is a number; only `{MEMORY_LIMIT}` and `storage` take a \
+                     size"
                 );
-                let personal =
-                    each.map(|each| each.number().map_or(PersonalLimit::All, PersonalLimit::Number));
+                let personal = each
+                    .map(|each| each.number().map_or(PersonalLimit::All, PersonalLimit::Number));
                 let change = LimitChange { most, each: personal };
-                client(&common)?.post(&format!("/lote/limits/{}", part(&name)), &json!(change)).await?;
+                client(&common)?
+                    .post(&format!("/lote/limits/{}", part(&name)), &json!(change))
+                    .await?;
 
                 let mut shown = json!({ "name": name });
                 if let Some(most) = most {
@@ -116,8 +126,10 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
                 let found = client(&common)?.get("/lote/limits").await?;
                 let Limits { limits } = serde_json::from_value(found)?;
                 let row = |limit: &LimitUse| {
-                    let memory = limit.each.filter(|_| counts_mib(&limit.name) && limit.most.is_none());
-                    let each = memory.map_or_else(|| or_dash(limit.each), |mib| Mib(mib.into()).to_string());
+                    let memory =
+                        limit.each.filter(|_| counts_mib(&limit.name) && limit.most.is_none());
+                    let each = memory
+                        .map_or_else(|| or_dash(limit.each), |mib| Mib(mib.into()).to_string());
                     vec![one_line(&limit.name), or_dash(limit.most), or_dash(limit.in_use), each]
                 };
                 let columns = [
@@ -130,7 +142,11 @@ pub fn main(command: Limit) -> anyhow::Result<ExitCode> {
             }
             Limit::Remove { name, common } => {
                 client(&common)?.delete(&format!("/lote/limits/{}", part(&name))).await?;
-                output::say(common.output, &json!({ "removed": name }), &format!("limit {name} is removed"))?;
+                output::say(
+                    common.output,
+                    &json!({ "removed": name }),
+                    &format!("limit {name} is removed"),
+                )?;
             }
         }
         Ok(ExitCode::SUCCESS)

@@ -2,8 +2,8 @@
 
 use crate::times;
 use lote_api::members::{
-    ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members, NewToken,
-    Removal, TokenView, Tokens,
+    ANY_SIZE, Clock, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members,
+    NewToken, Removal, TokenView, Tokens,
 };
 use lote_api::states::MemberState;
 use lote_api::status::shared_mark;
@@ -74,7 +74,8 @@ pub enum Host {
     Drain {
         /// Name or peer id of the host.
         host: String,
-        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then a task starts there only if its time limit ends earlier
+        /// Begin at this time, e.g. 2026-12-24T08:00Z or 8h from now. Until then a task starts
+        /// there only if its time limit ends earlier
         #[arg(long, value_name = "TIME")]
         at: Option<crate::times::Coming>,
         /// Reason to show in `lote status`, `lote host list` and `sinfo -R`
@@ -114,14 +115,16 @@ pub enum Host {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Show or change the lease: how long a worker may be cut off before it ends tasks that have `--if-cut-off stop`.
+    /// Show or change the lease: how long a worker may be cut off before it ends tasks that have
+    /// `--if-cut-off stop`.
     Lease {
         /// The new lease, 2s to 1h
         time: Option<lote_terminal::duration::Seconds>,
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Allow logins from a worker's machine: its Unix users use the cluster under their own names, without a key.
+    /// Allow logins from a worker's machine: its Unix users use the cluster under their own names,
+    /// without a key.
     #[command(visible_alias = "allow-logins")]
     Trust {
         /// Name or peer id of the host.
@@ -153,8 +156,13 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
             Token::Create { role, uses, expires, trust, note, common } => {
-                let body =
-                    json!(NewToken { role, uses, expires_seconds: expires.0, note, grants_trust: trust });
+                let body = json!(NewToken {
+                    role,
+                    uses,
+                    expires_seconds: expires.0,
+                    note,
+                    grants_trust: trust
+                });
                 let made: Value =
                     serde_json::from_slice(&client(&common)?.post("/lote/tokens", &body).await?)?;
                 match common.output {
@@ -188,8 +196,11 @@ pub fn token(command: Token) -> anyhow::Result<ExitCode> {
                     Column::Words("NOTE"),
                 ];
                 let rows: Vec<_> = tokens.into_iter().map(row).collect();
-                let text =
-                    if rows.is_empty() { "no tokens".to_owned() } else { output::table(&columns, &rows) };
+                let text = if rows.is_empty() {
+                    "no tokens".to_owned()
+                } else {
+                    output::table(&columns, &rows)
+                };
                 output::say(common.output, &found, &text)?;
             }
             Token::Revoke { id, common } => {
@@ -215,14 +226,19 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     Err(error) if lote_client::is_passing(&error) => return Err(error),
                     Err(error) => client.get("/lote/machines").await.map_err(|_| error)?,
                 };
-                output::say(common.output, &found, &listing(&Members::deserialize(&found)?.members))?;
+                output::say(
+                    common.output,
+                    &found,
+                    &listing(&Members::deserialize(&found)?.members),
+                )?;
             }
             Host::Drain { host, at, reason, wait, common } => {
                 let body = Maintenance { begins: true, at: at.map(|at| at.0.0), reason };
                 let (client, peer, answer) = maintain(&common, &host, &body).await?;
                 if wait {
                     let is_drained = |member: &Member| member.public.is_in(MemberState::Drained);
-                    wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained)).await?;
+                    wait_until(&client, &peer, &host, |member| member.is_none_or(is_drained))
+                        .await?;
                 }
                 let done = Maintained::deserialize(&answer)?;
                 let text = match done.busy_nodes {
@@ -234,7 +250,8 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                         )
                     }
                     busy if busy > 0 && !wait => format!(
-                        "{host} gets no more tasks; {busy} of its nodes still run some, and `lote host list` shows when it is drained"
+                        "{host} gets no more tasks; {busy} of its nodes still run some, and `lote \
+                         host list` shows when it is drained"
                     ),
                     _ => format!(
                         "{host} is drained; `{}` gives it tasks again",
@@ -267,8 +284,8 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                 let removal = Removal::deserialize(&answer)?;
                 if let (Some(token), Output::Text) = (&removal.revoked_token, common.output) {
                     eprintln!(
-                        "lote: token {token}, with which it joined, was good for more machines and is revoked: it could have come \
-                         back with it"
+                        "lote: token {token}, with which it joined, was good for more machines \
+                         and is revoked: it could have come back with it"
                     );
                 }
                 if removal.draining.is_some() {
@@ -281,18 +298,21 @@ pub fn host(command: Host) -> anyhow::Result<ExitCode> {
                     Output::Json => show(&answer)?,
                     Output::Text if removal.leaving.is_some() => {
                         println!(
-                            "{host} ({peer}) is leaving, and has to run until it is out, which `lote host list` of another \
-                             coordinator shows: {} are copied to others first, and one that is to vote in its place has \
-                             to have caught up",
+                            "{host} ({peer}) is leaving, and has to run until it is out, which \
+                             `lote host list` of another coordinator shows: {} are copied to \
+                             others first, and one that is to vote in its place has to have \
+                             caught up",
                             match removal.needed_for_chunks.flatten() {
-                                Some(chunks) => format!("{chunks} chunks that lie on too few others"),
+                                Some(chunks) =>
+                                    format!("{chunks} chunks that lie on too few others"),
                                 None => "chunks that lie on too few others".to_owned(),
                             }
                         );
                     }
                     Output::Text if removal.nodes_until_lease_ends.unwrap_or(0) > 0 => {
                         println!(
-                            "{host} ({peer}) is removed; what it ran starts elsewhere when its lease is over"
+                            "{host} ({peer}) is removed; what it ran starts elsewhere when its \
+                             lease is over"
                         );
                     }
                     Output::Text => println!("{host} ({peer}) is removed"),
@@ -325,9 +345,9 @@ async fn clock(common: &ClientOptions, sets: bool) -> anyhow::Result<()> {
 async fn lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<()> {
     let client = client(common)?;
     let answer = match lease_ms {
-        Some(lease_ms) => {
-            serde_json::from_slice(&client.post("/lote/lease", &json!({ "leaseMs": lease_ms })).await?)?
-        }
+        Some(lease_ms) => serde_json::from_slice(
+            &client.post("/lote/lease", &json!({ "leaseMs": lease_ms })).await?,
+        )?,
         None => client.get("/lote/lease").await?,
     };
     let Lease { lease_ms, longest_ms } = Lease::deserialize(&answer)?;
@@ -346,11 +366,13 @@ async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::
     keep_workers(&mut found, host);
     let verb = if is_trusted { "trust" } else { "distrust" };
     let peer = find(&found, host, |peer| common.host_command(verb, peer))?;
-    let answer =
-        client.post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted })).await?;
+    let answer = client
+        .post(&format!("/lote/members/{peer}/trust"), &json!({ "isTrusted": is_trusted }))
+        .await?;
     let text = if is_trusted {
         format!(
-            "users of {host} can use the cluster under their own names; its administrator can use it under each of them"
+            "users of {host} can use the cluster under their own names; its administrator can use \
+             it under each of them"
         )
     } else {
         format!("users of {host} can no longer use the cluster without a key or a token")
@@ -361,15 +383,16 @@ async fn trust(common: &ClientOptions, host: &str, is_trusted: bool) -> anyhow::
     let of_root: Vec<String> = of_root.map(|host| one_line(&host.name)).collect();
     if is_trusted && !of_root.is_empty() {
         eprintln!(
-            "lote: tasks on {} run as root, so everyone who may use the cluster can do anything there; `lote worker --task-users people` \
-             changes that",
+            "lote: tasks on {} run as root, so everyone who may use the cluster can do anything \
+             there; `lote worker --task-users people` changes that",
             of_root.join(", ")
         );
     }
     Ok(())
 }
 
-/// Waits while the host gives up its nodes, at most until its lease expires. The removal continues if the command is interrupted.
+/// Waits while the host gives up its nodes, at most until its lease expires. The removal continues
+/// if the command is interrupted.
 async fn wait_until_gone(
     client: &Client,
     peer: &str,
@@ -430,12 +453,14 @@ fn listing(members: &[Member]) -> String {
     let mut text = output::table(&columns, &members.iter().map(row).collect::<Vec<_>>());
     let mut rooms = members.iter().filter_map(|member| member.public.room_for_nodes.as_ref());
     if rooms.any(|room| room.starts_with(ANY_SIZE)) {
-        text += "\n\n`lote up` offers nodes more cores than the machine has, so that cloud sizes fit.";
+        text +=
+            "\n\n`lote up` offers nodes more cores than the machine has, so that cloud sizes fit.";
     }
     text
 }
 
-/// The columns of the member table, and a function that formats a row. People need peer ids only for members that share a name.
+/// The columns of the member table, and a function that formats a row. People need peer ids only
+/// for members that share a name.
 fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<String>) {
     let machines = || members.iter().map(|member| &member.public);
     let mut names: Vec<_> = machines().map(|member| (member.role.as_str(), &member.name)).collect();
@@ -457,13 +482,23 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
         let gpu_type = member.gpu_type.as_ref().map(|name| format!("gpu={name}"));
         let labels = member.labels.iter().flatten().map(|label| one_line(label));
         let labels = labels.filter(|label| Some(label) != gpu_type.as_ref());
-        let drain =
-            member.drain.as_ref().map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
+        let drain = member
+            .drain
+            .as_ref()
+            .map(|drain| one_line(&format!("drain at {} {}", drain.at, drain.reason)));
         let mounts = member.no_snapshots.as_ref().map(|why| format!("no snapshots: {why}"));
-        gpu_type.clone().into_iter().chain(labels).chain(drain).chain(mounts).collect::<Vec<_>>().join(", ")
+        gpu_type
+            .clone()
+            .into_iter()
+            .chain(labels)
+            .chain(drain)
+            .chain(mounts)
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     // To save width, omit the size column if every machine's size equals its free capacity.
-    let have_sizes = machines().any(|member| member.machine.is_some() && member.machine != member.free);
+    let have_sizes =
+        machines().any(|member| member.machine.is_some() && member.machine != member.free);
     let have_notes = machines().any(|member| !notes(member).is_empty());
     let limits = |member: &Machine| {
         let memory = if member.kernel_limits? { "kernel" } else { "meter" };
@@ -480,8 +515,9 @@ fn table(members: &[Member]) -> (Vec<Column<'static>>, impl Fn(&Member) -> Vec<S
     columns.extend(have_namesakes.then_some(Column::Whole("PEER")));
     let row = move |Member { public: member, peer, .. }: &Member| {
         // Drop the explanatory words, because a terminal has room only for the numbers.
-        let short =
-            |text: &Option<String>| or_dash(text.as_ref()).replace(ANY_SIZE, "").replace(" of memory", "");
+        let short = |text: &Option<String>| {
+            or_dash(text.as_ref()).replace(ANY_SIZE, "").replace(" of memory", "")
+        };
         let reserved = if member.is_reserved { " (reserved)" } else { "" };
         let mut row = vec![
             one_line(&member.name),
@@ -520,8 +556,7 @@ mod tests {
     fn cores_that_are_shared_or_not_real_are_marked() {
         let real = listing(&[read(json!({ "free": "2 cores", "roomForNodes": "2 cores" }))]);
         assert!(!real.contains("shared") && !real.contains("lote up"), "{real}");
-        let worker =
-            json!({ "free": "2 cores", "sharesMachine": true, "roomForNodes": "any size, up to 32 cores" });
+        let worker = json!({ "free": "2 cores", "sharesMachine": true, "roomForNodes": "any size, up to 32 cores" });
         let of_up = listing(&[read(worker)]);
         assert!(
             of_up.contains("2 cores (shared)") && of_up.contains("more cores than the machine"),
@@ -531,18 +566,22 @@ mod tests {
 
     #[test]
     fn machines_say_how_much_of_them_is_in_use() {
-        let load =
-            json!({ "cpuPercent": 7, "memoryUsedMiB": 1, "memoryMiB": 4, "diskUsedMiB": 3, "diskMiB": 0 });
+        let load = json!({ "cpuPercent": 7, "memoryUsedMiB": 1, "memoryMiB": 4, "diskUsedMiB": 3, "diskMiB": 0 });
         let members = [json!({ "name": "a", "load": load }), json!({ "name": "b" })].map(read);
         assert_eq!(in_use(members[0].public.load.as_ref()), ["7 %", "25 %", "-"]);
         let (columns, row) = table(&members);
-        assert_eq!((columns.len(), &row(&members[1])[5..]), (8, &["-", "-", "-"].map(str::to_owned)[..]));
+        assert_eq!(
+            (columns.len(), &row(&members[1])[5..]),
+            (8, &["-", "-", "-"].map(str::to_owned)[..])
+        );
     }
 
     #[test]
     fn only_namesakes_have_their_ids_beside_them() {
         let member = |name: &str, role: &str, peer: &str| {
-            read(json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" }))
+            read(
+                json!({ "name": name, "role": role, "peer": peer, "free": "2 cores, 4 GiB of memory" }),
+            )
         };
         let alone = [member("m", "coordinator", "p1"), member("m", "worker", "p2")];
         let (columns, row) = table(&alone);
@@ -568,8 +607,8 @@ mod tests {
         assert!(find("c").unwrap_err().to_string().contains("host list"));
         assert_eq!(
             find("b").unwrap_err().to_string(),
-            "2 members are called `b`. Say which one:\n  coordinator, a member since Monday:\n    lote host remove p2\n  \
-             worker, lost, a member since Tuesday:\n    lote host remove p3"
+            "2 members are called `b`. Say which one:\n  coordinator, a member since Monday:\n    \
+             lote host remove p2\n  worker, lost, a member since Tuesday:\n    lote host remove p3"
         );
     }
 

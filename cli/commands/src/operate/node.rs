@@ -82,7 +82,8 @@ pub enum Node {
     Deallocate(Ending),
     /// Start a deallocated node, on any machine with room for it.
     Start(One),
-    /// Allow programs to reimage nodes through the Azure Batch API; off in a new cluster, as in Azure.
+    /// Allow programs to reimage nodes through the Azure Batch API; off in a new cluster, as in
+    /// Azure.
     AllowReimage {
         /// Whether to allow reimaging
         #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new(), value_name = "yes|no", hide_possible_values = true)]
@@ -99,11 +100,18 @@ pub fn main(command: Node) -> anyhow::Result<ExitCode> {
             Node::Cat { one, file } => {
                 let client = client(&one.common)?;
                 let node = id_of(&client, &one.pool, &one.node).await?;
-                let path = format!("/pools/{}/nodes/{}/files/{}", part(&one.pool), part(&node), part(&file));
+                let path = format!(
+                    "/pools/{}/nodes/{}/files/{}",
+                    part(&one.pool),
+                    part(&node),
+                    part(&file)
+                );
                 client.get_after(&path, &mut 0, &mut std::io::stdout()).await?;
             }
             Node::Disable(ending) => end(&ending, "disable", "gets no tasks").await?,
-            Node::Enable(one) => change(&one, &json!({ "change": "enable" }), "gets tasks again").await?,
+            Node::Enable(one) => {
+                change(&one, &json!({ "change": "enable" }), "gets tasks again").await?
+            }
             Node::Reboot(ending) => end(&ending, "reboot", "starts anew").await?,
             Node::Reimage(ending) => end(&ending, "reimage", "is wiped and starts anew").await?,
             Node::Deallocate(ending) => end(&ending, "deallocate", "is deallocated").await?,
@@ -111,7 +119,8 @@ pub fn main(command: Node) -> anyhow::Result<ExitCode> {
             Node::AllowReimage { allow, common } => {
                 let body = json!({ "isAllowed": allow });
                 client(&common)?.post("/lote/nodes/reimage", &body).await?;
-                let text = if allow { "users may reimage nodes" } else { "users may not reimage nodes" };
+                let text =
+                    if allow { "users may reimage nodes" } else { "users may not reimage nodes" };
                 say(common.output, &body, text)?;
             }
         }

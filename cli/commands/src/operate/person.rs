@@ -15,7 +15,8 @@ pub enum Person {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Shut out a person who has left: end their logins, links, schedules and jobs. Their files stay.
+    /// Shut out a person who has left: end their logins, links, schedules and jobs. Their files
+    /// stay.
     Remove {
         /// User name of the person
         user: String,
@@ -35,25 +36,34 @@ pub fn main(command: Person) -> anyhow::Result<ExitCode> {
     lote_client::runtime::block_on(async move {
         match command {
             Person::List { common } => {
-                let people: Vec<PersonView> = serde_json::from_value(client(&common)?.get(PATH).await?)?;
+                let people: Vec<PersonView> =
+                    serde_json::from_value(client(&common)?.get(PATH).await?)?;
                 output::say(common.output, &json!({ "people": people }), &table(&people))?;
             }
             Person::Remove { user, common } => {
-                let answer =
-                    client(&common)?.post(&format!("{PATH}/{}/remove", part(&user)), &json!({})).await?;
+                let answer = client(&common)?
+                    .post(&format!("{PATH}/{}/remove", part(&user)), &json!({}))
+                    .await?;
                 let removal: Removal = serde_json::from_slice(&answer)?;
                 let Removal { has_signed_in, logins, schedules, jobs, containers } = removal;
                 if !has_signed_in {
-                    eprintln!("lote: `{user}` had never signed in; `lote person list` shows the names");
+                    eprintln!(
+                        "lote: `{user}` had never signed in; `lote person list` shows the names"
+                    );
                 }
                 let text = format!(
-                    "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs {jobs}, containers' links {containers}"
+                    "{user} is shut out. Ended: logins {logins}, schedules {schedules}, jobs \
+                     {jobs}, containers' links {containers}"
                 );
                 output::say(common.output, &json!(removal), &text)?;
             }
             Person::Allow { user, common } => {
                 client(&common)?.post(&format!("{PATH}/{}/allow", part(&user)), &json!({})).await?;
-                output::say(common.output, &json!({ "allowed": user }), &format!("{user} may sign in"))?;
+                output::say(
+                    common.output,
+                    &json!({ "allowed": user }),
+                    &format!("{user} may sign in"),
+                )?;
             }
         }
         Ok(ExitCode::SUCCESS)

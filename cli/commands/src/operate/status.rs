@@ -25,10 +25,12 @@ pub struct Arguments {
     data_dir: PathBuf,
     #[arg(long, value_enum, default_value_t)]
     output: Output,
-    /// Print one line; exit with 0 if all is well, 1 if something is wrong, 2 if no coordinator answers
+    /// Print one line; exit with 0 if all is well, 1 if something is wrong, 2 if no coordinator
+    /// answers
     #[arg(long)]
     check: bool,
-    /// Wait until another coordinator can be stopped or replaced: all vote, and all files have their copies
+    /// Wait until another coordinator can be stopped or replaced: all vote, and all files have
+    /// their copies
     #[arg(long, conflicts_with = "check")]
     wait: bool,
     /// Wait no longer than this, e.g. 90s, 10m, 1h [default: no limit]
@@ -50,7 +52,8 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
     };
     match output {
         Output::Json => {
-            json["endpoints"] = json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
+            json["endpoints"] =
+                json!({ "batch": client.batch_endpoint, "blob": client.blob_endpoint });
             json["account"] = json!(client.account);
             lote_client::options::show(&json)?;
         }
@@ -64,7 +67,8 @@ pub fn main(arguments: Arguments) -> anyhow::Result<ExitCode> {
 
 /// Polls until maintenance is safe, and prints the reason for waiting whenever it changes.
 async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<Answer> {
-    // Fail early only if there is no data folder. A starting coordinator has a folder but has not yet written its addresses.
+    // Fail early only if there is no data folder. A starting coordinator has a folder but has not
+    // yet written its addresses.
     if !data_dir.exists() || lote_client::data_dir::is_none(data_dir) {
         Client::of_one(data_dir)?;
     }
@@ -76,7 +80,8 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
                     None => return Ok(answer),
                     Some(what) => what,
                 },
-                // Keep waiting after an error, because this coordinator may be the one that is being replaced.
+                // Keep waiting after an error, because this coordinator may be the one that is
+                // being replaced.
                 Err(error) => format!("{error:#}"),
             };
             if said != waits_for {
@@ -89,7 +94,9 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
     let Some(Seconds(seconds)) = limit else { return waiting.await };
     match tokio::time::timeout(Duration::from_secs(seconds), waiting).await {
         Ok(status) => status,
-        Err(_) => bail!("after {seconds} s it is not safe yet to stop or replace a coordinator: {said}"),
+        Err(_) => {
+            bail!("after {seconds} s it is not safe yet to stop or replace a coordinator: {said}")
+        }
     }
 }
 
@@ -97,8 +104,9 @@ async fn until_safe(data_dir: &Path, limit: Option<Seconds>) -> anyhow::Result<A
 fn waits_for(status: &Status) -> anyhow::Result<Option<String>> {
     let Some(waits_for) = &status.health.waits_for else {
         bail!(
-            "the coordinator that answers is of an older build, which does not know whether files have their copies; \
-             run this on a coordinator that is upgraded, or use `lote storage status`"
+            "the coordinator that answers is of an older build, which does not know whether files \
+             have their copies; run this on a coordinator that is upgraded, or use `lote storage \
+             status`"
         );
     };
     Ok((!waits_for.is_empty()).then(|| waits_for.join("; ")))
@@ -140,13 +148,18 @@ fn print(client: &Client, status: &Status) {
         println!("         it writes nothing: {trouble}");
     }
     println!("\n{}", coordinators(status));
-    for line in status.clocks.off_ms.iter().filter_map(|(member, off_ms)| wrong_clock(member, *off_ms)) {
+    for line in
+        status.clocks.off_ms.iter().filter_map(|(member, off_ms)| wrong_clock(member, *off_ms))
+    {
         println!("\n{line}");
     }
     println!("\n{}", workers(status));
     for host in &status.hosts {
         if let Some(drain) = &host.drain {
-            println!("{}", one_line(&format!("drain of {} at {}: {}", host.name, drain.at, drain.reason)));
+            println!(
+                "{}",
+                one_line(&format!("drain of {} at {}: {}", host.name, drain.at, drain.reason))
+            );
         }
     }
     println!("\n{}", pools(status));
@@ -204,7 +217,13 @@ fn workers(status: &Status) -> String {
             }
             _ => one_line(host.state.as_str()),
         };
-        vec![one_line(&host.name), state, host.cores_text(), host.nodes.to_string(), one_line(&host.software)]
+        vec![
+            one_line(&host.name),
+            state,
+            host.cores_text(),
+            host.nodes.to_string(),
+            one_line(&host.software),
+        ]
     };
     let rows: Vec<Vec<String>> = status.hosts.iter().map(row).collect();
     let columns = [
@@ -222,10 +241,16 @@ fn pools(status: &Status) -> String {
     let have_disabled = status.pools.iter().any(|pool| pool.disabled > 0);
     let have_failed = status.pools.iter().any(|pool| pool.last_failure.is_some());
     let row = |pool: &Pool| {
-        let state =
-            if pool.state == PoolState::Active { pool.allocation.as_str() } else { pool.state.as_str() };
-        let mut row =
-            vec![one_line(&pool.pool), one_line(state), format!("{} of {}", pool.nodes, pool.target)];
+        let state = if pool.state == PoolState::Active {
+            pool.allocation.as_str()
+        } else {
+            pool.state.as_str()
+        };
+        let mut row = vec![
+            one_line(&pool.pool),
+            one_line(state),
+            format!("{} of {}", pool.nodes, pool.target),
+        ];
         row.extend(have_disabled.then(|| pool.disabled.to_string()));
         row.extend(have_failed.then(|| or_dash(pool.last_failure.as_ref())));
         row
@@ -243,8 +268,8 @@ fn wrong_clock(member: &str, off_ms: i64) -> Option<String> {
     let side = if off_ms > 0 { "ahead of" } else { "behind" };
     (off_ms.unsigned_abs() > CLOCK_OFF_MS).then(|| {
         format!(
-            "The clock of member {member} is {seconds} s {side} the median of the members: it does not lead while \
-             another can. Set it right."
+            "The clock of member {member} is {seconds} s {side} the median of the members: it \
+             does not lead while another can. Set it right."
         )
     })
 }
@@ -266,7 +291,8 @@ mod tests {
     #[test]
     fn only_coordinators_have_the_fields_of_raft() {
         let worker = json!({ "name": "w", "role": "worker", "peer": "p", "addresses": [] });
-        let status = read(json!({ "members": [worker, { "name": "c", "member": 3, "ofALaterBuild": 1 }] }));
+        let status =
+            read(json!({ "members": [worker, { "name": "c", "member": 3, "ofALaterBuild": 1 }] }));
         assert_eq!(status.coordinators().map(|(_, raft)| raft.member).collect::<Vec<_>>(), [3]);
         assert_eq!(json!(status.members[0]), worker);
     }
@@ -274,7 +300,10 @@ mod tests {
     #[test]
     fn only_what_a_coordinator_has_said_to_be_safe_is_safe() {
         let said = |health: Value| waits_for(&read(json!({ "health": health }))).unwrap();
-        assert_eq!(said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })), None);
+        assert_eq!(
+            said(json!({ "isGood": false, "problems": ["a worker is lost"], "waitsFor": [] })),
+            None
+        );
         assert_eq!(
             said(json!({ "waitsFor": ["c3 is silent", "a disk is full"] })).unwrap(),
             "c3 is silent; a disk is full"
@@ -287,10 +316,15 @@ mod tests {
     fn only_of_a_silent_worker_it_is_said_for_how_long() {
         let worker = |state| json!({ "name": "w", "state": state, "cores": 4, "nodes": 1, "software": "1", "silentMs": 40_000, "lostInMs": 14_000 });
         let shown = workers(&read(json!({ "hosts": [worker("joined"), worker("unknown")] })));
-        let lines: Vec<String> =
-            shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        let expected =
-            ["WORKER STATE CORES NODES SOFTWARE", "w joined 4 1 1", "w silent for 40 s, lost in 14 s 4 1 1"];
+        let lines: Vec<String> = shown
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect();
+        let expected = [
+            "WORKER STATE CORES NODES SOFTWARE",
+            "w joined 4 1 1",
+            "w silent for 40 s, lost in 14 s 4 1 1",
+        ];
         assert_eq!(lines, expected);
     }
 

@@ -66,7 +66,8 @@ pub fn main(command: Turn) -> anyhow::Result<ExitCode> {
                 let rules: Value = serde_json::from_slice(&answer)?;
                 let FairShare { half_life_hours, gpu_cores, .. } = FairShare::deserialize(&rules)?;
                 let text = format!(
-                    "half of what people used is forgotten after {half_life_hours} hours, and a GPU counts as {gpu_cores} cores"
+                    "half of what people used is forgotten after {half_life_hours} hours, and a \
+                     GPU counts as {gpu_cores} cores"
                 );
                 output::say(common.output, &rules, &text)?;
             }
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_person_has_a_line() {
-        let anna = Share { person: Some("anna".to_owned()), core_seconds: 5_400, cores: 2.0, gpus: 1 };
+        let anna =
+            Share { person: Some("anna".to_owned()), core_seconds: 5_400, cores: 2.0, gpus: 1 };
         assert_eq!(of_person(&anna), ["anna", "1.5", "2.0", "1"]);
         assert_eq!(of_person(&Share::default())[0], "(the account)");
     }

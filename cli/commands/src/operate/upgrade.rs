@@ -1,4 +1,5 @@
-//! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade to the older build stays possible.
+//! `lote upgrade`: holds and releases the cluster version. While the version is held, a downgrade
+//! to the older build stays possible.
 
 use lote_api::status::{PATH, Status};
 use lote_api::upgrade::{Awaited, Version};
@@ -19,7 +20,8 @@ pub enum Upgrade {
         #[command(flatten)]
         common: ClientOptions,
     },
-    /// Raise the cluster version as soon as every coordinator supports the next. This cannot be undone.
+    /// Raise the cluster version as soon as every coordinator supports the next. This cannot be
+    /// undone.
     Release {
         #[command(flatten)]
         common: ClientOptions,
@@ -48,10 +50,12 @@ pub fn main(command: Upgrade) -> anyhow::Result<ExitCode> {
     })?
 }
 
-/// Describes the cluster version in `status`: its number, whether it is held, and what the next version waits for.
+/// Describes the cluster version in `status`: its number, whether it is held, and what the next
+/// version waits for.
 pub fn sentence(status: &Status) -> String {
     let Some(Version { current, next, waits_for }) = &status.version else {
-        return "1 or unknown: the coordinator that answered is of a build without versions".to_owned();
+        return "1 or unknown: the coordinator that answered is of a build without versions"
+            .to_owned();
     };
     let mut text = current.cluster.to_string();
     if let Some(since) = &current.held_since {
@@ -60,7 +64,9 @@ pub fn sentence(status: &Status) -> String {
     let waits: Vec<String> = waits_for.iter().map(waits).collect();
     match next {
         None => {}
-        Some(next) if !waits.is_empty() => text.push_str(&format!("; {next} waits for {}", waits.join(", "))),
+        Some(next) if !waits.is_empty() => {
+            text.push_str(&format!("; {next} waits for {}", waits.join(", ")))
+        }
         Some(next) if current.held_since.is_some() => {
             text.push_str(&format!("; {next} waits for the release"))
         }
@@ -89,7 +95,10 @@ mod tests {
             { "name": null, "peer": "p3", "supports": null },
         ]);
         for (version, expected) in [
-            (json!(null), "1 or unknown: the coordinator that answered is of a build without versions"),
+            (
+                json!(null),
+                "1 or unknown: the coordinator that answered is of a build without versions",
+            ),
             (json!({ "cluster": 2 }), "2"),
             (json!({ "cluster": 2, "heldSince": "noon" }), "2, held since noon"),
             (json!({ "cluster": 2, "next": 3 }), "2; 3 comes in a moment"),
@@ -102,7 +111,10 @@ mod tests {
                 "2; 3 waits for c2 (supports 1-2), p3 (silent)",
             ),
         ] {
-            assert_eq!(sentence(&Status::deserialize(json!({ "version": version })).unwrap()), expected);
+            assert_eq!(
+                sentence(&Status::deserialize(json!({ "version": version })).unwrap()),
+                expected
+            );
         }
     }
 }

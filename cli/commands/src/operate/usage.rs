@@ -32,7 +32,8 @@ pub struct Arguments {
 }
 
 /// The numeric fields of a response row, which become CSV columns.
-const NUMBERS: [&str; 6] = ["tasks", "failures", "coreSeconds", "gpuSeconds", "cpuSeconds", "peakMemoryMiB"];
+const NUMBERS: [&str; 6] =
+    ["tasks", "failures", "coreSeconds", "gpuSeconds", "cpuSeconds", "peakMemoryMiB"];
 
 impl By {
     /// The fields that identify a row.
@@ -79,13 +80,16 @@ pub fn main(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The cells that identify a line, in the order of [`By::names`]. `no_person` stands for the account's key.
+/// The cells that identify a line, in the order of [`By::names`]. `no_person` stands for the
+/// account's key.
 fn group_cells(group: &UsageGroup, no_person: &str) -> Vec<String> {
     let name = |person: &Option<String>| one_line(person.as_deref().unwrap_or(no_person));
     match group {
         UsageGroup::Person { person } => vec![name(person)],
         UsageGroup::Pool { pool } => vec![one_line(pool)],
-        UsageGroup::Job { job, person, pool, .. } => vec![one_line(job), name(person), one_line(pool)],
+        UsageGroup::Job { job, person, pool, .. } => {
+            vec![one_line(job), name(person), one_line(pool)]
+        }
         UsageGroup::Day { day } => vec![one_line(day)],
     }
 }
@@ -126,7 +130,10 @@ fn write_csv(out: impl std::io::Write, names: &[&str], lines: &[UsageLine]) -> a
             line.cpu_seconds,
             line.peak_memory_mib.into(),
         ];
-        group_cells(&line.group, "").into_iter().chain(numbers.map(|number| number.to_string())).collect()
+        group_cells(&line.group, "")
+            .into_iter()
+            .chain(numbers.map(|number| number.to_string()))
+            .collect()
     });
     crate::spreadsheet::write(out, &columns, rows)
 }
@@ -155,7 +162,8 @@ mod tests {
         write_csv(&mut written, By::Job.names(), &[of_job]).unwrap();
         assert_eq!(
             String::from_utf8(written).unwrap(),
-            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,b\",,p,1,0,0,0,0,0\n"
+            "job,person,pool,tasks,failures,coreSeconds,gpuSeconds,cpuSeconds,peakMemoryMiB\n\"a,\
+             b\",,p,1,0,0,0,0,0\n"
         );
     }
 }

@@ -18,7 +18,8 @@ fn time(text: &str) -> Result<Rule<u32>, String> {
     if text == "none" {
         return Ok(Rule(None));
     }
-    let Seconds(seconds) = text.parse().map_err(|error| format!("{error}; `none` removes the rule"))?;
+    let Seconds(seconds) =
+        text.parse().map_err(|error| format!("{error}; `none` removes the rule"))?;
     u32::try_from(seconds)
         .map(|seconds| Rule(Some(seconds)))
         .map_err(|_| format!("`{text}` is too long; `none` removes the rule"))
@@ -35,8 +36,9 @@ fn cores(text: &str) -> Result<Rule<u32>, String> {
     if text == "none" {
         return Ok(Rule(None));
     }
-    let cores =
-        text.parse().map_err(|_| format!("`{text}` is no number of cores; `none` removes the rule"))?;
+    let cores = text
+        .parse()
+        .map_err(|_| format!("`{text}` is no number of cores; `none` removes the rule"))?;
     Ok(Rule(Some(cores)))
 }
 
@@ -63,26 +65,30 @@ pub struct Set {
     /// Cores that tasks without GPUs must leave for each free GPU of a machine, or `none`
     #[arg(long, value_name = "N", value_parser = cores)]
     keep_cores_per_gpu: Option<Rule<u32>>,
-    /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false` takes that back
+    /// Let preemptible tasks exceed their owner's limits on cores, memory and GPUs; `--lend=false`
+    /// takes that back
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     lend: Option<bool>,
     /// Values of Slurm's --qos that make a job preemptible, by commas, or `none`
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     preemptible_qos: Option<Vec<String>>,
-    /// End a task whose GPUs have been idle this long, if that lets another job start, e.g. 2h, or `none`
+    /// End a task whose GPUs have been idle this long, if that lets another job start, e.g. 2h, or
+    /// `none`
     #[arg(long, value_name = "TIME", value_parser = time)]
     reclaim_idle: Option<Rule<u32>>,
     /// Waiting time after which a job goes ahead of the fair-share order; `none` means one day
     #[arg(long, value_name = "TIME", value_parser = time)]
     overdue: Option<Rule<u32>>,
-    /// Whether tasks of new jobs `run` or `stop` while their worker reaches no coordinator. With `none`, tasks of people and of Slurm's
-    /// commands run, and all others stop
+    /// Whether tasks of new jobs `run` or `stop` while their worker reaches no coordinator. With
+    /// `none`, tasks of people and of Slurm's commands run, and all others stop
     #[arg(long, value_name = "run|stop|none", value_parser = if_cut_off)]
     if_cut_off: Option<Rule<IfCutOff>>,
-    /// How long to wait for a silent machine before its tasks with `--if-cut-off run` start elsewhere; `none` means five minutes
+    /// How long to wait for a silent machine before its tasks with `--if-cut-off run` start
+    /// elsewhere; `none` means five minutes
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait_for_machine: Option<Rule<u32>>,
-    /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as root
+    /// Give each task its own /tmp and /dev/shm, removed when it ends; needs workers that run as
+    /// root
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     private_tmp: Option<bool>,
     #[command(flatten)]
@@ -98,7 +104,9 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
         memory_per_core_mib: set.memory_per_core.map(|rule| rule.0),
         keep_cores_per_gpu: set.keep_cores_per_gpu.map(|rule| rule.0),
         lends: set.lend,
-        preemptible_qos: set.preemptible_qos.map(|names| if names == ["none"] { Vec::new() } else { names }),
+        preemptible_qos: set
+            .preemptible_qos
+            .map(|names| if names == ["none"] { Vec::new() } else { names }),
         reclaim_idle_s: set.reclaim_idle.map(|rule| rule.0),
         overdue_s: set.overdue.map(|rule| rule.0),
         if_cut_off: set.if_cut_off.map(|rule| rule.0),
@@ -108,11 +116,14 @@ pub async fn main(set: Set) -> anyhow::Result<()> {
     let view: PoolView = if patch == PoolRulesPatch::default() {
         let views: Vec<PoolView> = serde_json::from_value(client.get(PATH).await?)?;
         let found = views.into_iter().find(|view| view.pool.eq_ignore_ascii_case(&set.pool));
-        found
-            .ok_or_else(|| anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", set.pool))?
+        found.ok_or_else(|| {
+            anyhow::anyhow!("there is no pool `{}`; `lote pool list` shows them", set.pool)
+        })?
     } else {
         serde_json::from_slice(
-            &client.post(&format!("{PATH}/{}/rules", part(&set.pool)), &serde_json::to_value(patch)?).await?,
+            &client
+                .post(&format!("{PATH}/{}/rules", part(&set.pool)), &serde_json::to_value(patch)?)
+                .await?,
         )?
     };
     say(set.common.output, &serde_json::to_value(&view)?, &text(&view))
@@ -122,16 +133,21 @@ fn text(PoolView { pool, is_default, rules }: &PoolView) -> String {
     let time = |seconds: Option<u32>| {
         seconds.map_or_else(|| "none".to_owned(), |seconds| duration(u64::from(seconds) * 1_000))
     };
-    let memory = rules.memory_per_core_mib.map_or_else(|| "none".to_owned(), |mib| Mib(mib).to_string());
-    let kept_cores = rules.keep_cores_per_gpu.map_or_else(|| "none".to_owned(), |cores| cores.to_string());
+    let memory =
+        rules.memory_per_core_mib.map_or_else(|| "none".to_owned(), |mib| Mib(mib).to_string());
+    let kept_cores =
+        rules.keep_cores_per_gpu.map_or_else(|| "none".to_owned(), |cores| cores.to_string());
     let cut_off = match rules.if_cut_off {
         Some(IfCutOff::Run) => "run",
         Some(IfCutOff::Stop) => "stop",
         None => "run for people and Slurm's commands, stop for others",
     };
     let yes_or_no = |rule: bool| if rule { "yes" } else { "no" }.to_owned();
-    let qos =
-        if rules.preemptible_qos.is_empty() { "none".to_owned() } else { rules.preemptible_qos.join(",") };
+    let qos = if rules.preemptible_qos.is_empty() {
+        "none".to_owned()
+    } else {
+        rules.preemptible_qos.join(",")
+    };
 
     let rows = [
         ("default time limit:", time(rules.default_time_s)),

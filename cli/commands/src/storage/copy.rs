@@ -1,4 +1,5 @@
-//! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes interrupted transfers.
+//! `lote storage cp`: uploads and downloads files and folders. It skips unchanged files and resumes
+//! interrupted transfers.
 
 use super::place::{Copy, Remote, decide};
 use anyhow::{Context, ensure};
@@ -52,8 +53,11 @@ pub async fn below(
     let blobs = client.blobs_from(&place.container, name).await?;
     let Some(blobs) = blobs else { return Ok(BTreeMap::new()) };
     let of_folder = |(blob, facts): (String, _)| {
-        let rest =
-            if name.is_empty() { Some(blob.as_str()) } else { blob.strip_prefix(name)?.strip_prefix('/') };
+        let rest = if name.is_empty() {
+            Some(blob.as_str())
+        } else {
+            blob.strip_prefix(name)?.strip_prefix('/')
+        };
         // Blob names that end in a slash stand for empty folders.
         Some((rest.filter(|rest| !rest.is_empty())?.to_owned(), facts))
     };
@@ -63,7 +67,8 @@ pub async fn below(
     Ok(blobs.into_iter().filter_map(of_folder).collect())
 }
 
-/// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its name.
+/// The target name of a single file. As with `cp`, a file that is copied into a folder keeps its
+/// name.
 fn joined(target: &str, file: &str) -> String {
     match target.strip_suffix('/') {
         Some(folder) => format!("{folder}/{file}"),
@@ -89,8 +94,8 @@ fn local(folder: &Path) -> anyhow::Result<BTreeMap<String, PathBuf>> {
         let entry = entry.with_context(|| format!("reading {}", folder.display()))?;
         if entry.file_type().is_file() {
             let name = entry.path().strip_prefix(folder)?.to_str();
-            let name =
-                name.with_context(|| format!("the name of {} is not UTF-8", entry.path().display()))?;
+            let name = name
+                .with_context(|| format!("the name of {} is not UTF-8", entry.path().display()))?;
             files.insert(name.to_owned(), entry.path().to_owned());
         }
     }
@@ -102,9 +107,15 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
     let files: Vec<(String, PathBuf)> = if found.is_dir() {
         let prefix = to.name.trim_end_matches('/');
         let slash = if prefix.is_empty() { "" } else { "/" };
-        local(from)?.into_iter().map(|(name, path)| (format!("{prefix}{slash}{name}"), path)).collect()
+        local(from)?
+            .into_iter()
+            .map(|(name, path)| (format!("{prefix}{slash}{name}"), path))
+            .collect()
     } else {
-        let own = from.file_name().and_then(|name| name.to_str()).context("the file has no name in UTF-8")?;
+        let own = from
+            .file_name()
+            .and_then(|name| name.to_str())
+            .context("the file has no name in UTF-8")?;
         vec![(joined(&to.name, own), from.to_owned())]
     };
     client.ensure_container(&to.container).await?;
@@ -115,9 +126,11 @@ async fn up(client: &Client, from: &Path, to: &Remote) -> anyhow::Result<Done> {
     })
     .await??;
     let all = summed.len();
-    let is_same =
-        |facts: &Listed, name: &str| there.get(name).is_some_and(|(_, known)| *known == Some(*facts));
-    let missing: Vec<_> = summed.into_iter().filter(|(facts, name, _)| !is_same(facts, name)).collect();
+    let is_same = |facts: &Listed, name: &str| {
+        there.get(name).is_some_and(|(_, known)| *known == Some(*facts))
+    };
+    let missing: Vec<_> =
+        summed.into_iter().filter(|(facts, name, _)| !is_same(facts, name)).collect();
     let bytes = missing.iter().map(|(facts, ..)| facts.length).sum();
     let done = Done { files: missing.len(), bytes, same: all - missing.len() };
     let bar = bar(bytes)?;
@@ -144,22 +157,25 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
     let is_into = to.is_dir() || to.as_os_str().as_encoded_bytes().ends_with(b"/");
     let mut files = Vec::new();
     for (name, (length, facts)) in found {
-        let is_inside = Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
+        let is_inside =
+            Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside, "`{name}` would not be below {}", to.display());
         let target = match is_file {
             true if is_into => to.join(&own),
             true => to.to_owned(),
             false => to.join(&name),
         };
-        // Write through a link, as `cp` does. Not when copying a folder, where two links could lead to the same file.
+        // Write through a link, as `cp` does. Not when copying a folder, where two links could lead
+        // to the same file.
         let target = if is_file { fs::canonicalize(&target).unwrap_or(target) } else { target };
-        let slash = if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
+        let slash =
+            if is_file || from.name.is_empty() || from.name.ends_with('/') { "" } else { "/" };
         files.push((format!("{}{slash}{name}", from.name), target, length, facts));
     }
     let all = files.len();
     let same = |path: &Path, facts: Option<Listed>| {
-        let has_length =
-            fs::metadata(path).is_ok_and(|found| Some(found.len()) == facts.map(|facts| facts.length));
+        let has_length = fs::metadata(path)
+            .is_ok_and(|found| Some(found.len()) == facts.map(|facts| facts.length));
         Ok::<_, anyhow::Error>(has_length && Some(sum(path)?) == facts)
     };
     let missing = tokio::task::spawn_blocking(move || {
@@ -185,7 +201,8 @@ async fn down(client: &Client, from: &Remote, to: &Path) -> anyhow::Result<Done>
     Ok(done)
 }
 
-/// Downloads a file and moves it into place when complete. Resumes a partial download if the cluster knows the file's checksum.
+/// Downloads a file and moves it into place when complete. Resumes a partial download if the
+/// cluster knows the file's checksum.
 async fn bring(
     client: &Client,
     (container, name): (&str, &str),
@@ -194,7 +211,11 @@ async fn bring(
     bar: &ProgressBar,
 ) -> anyhow::Result<()> {
     let here = fs::metadata(target).ok();
-    ensure!(here.as_ref().is_none_or(fs::Metadata::is_file), "{} is there and is no file", target.display());
+    ensure!(
+        here.as_ref().is_none_or(fs::Metadata::is_file),
+        "{} is there and is no file",
+        target.display()
+    );
     let mut part = target.as_os_str().to_owned();
     part.push(PART);
     let part = PathBuf::from(part);
@@ -205,7 +226,8 @@ async fn bring(
     }
     let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&part)?;
     if let Some(here) = &here {
-        // Copy the old file's mode, so that a private file stays private. Keep it writable, so that the download can resume.
+        // Copy the old file's mode, so that a private file stays private. Keep it writable, so that
+        // the download can resume.
         file.set_permissions(fs::Permissions::from_mode(here.mode() & 0o777 | 0o600))?;
     }
     file.set_len(have)?;
@@ -233,14 +255,16 @@ async fn bring(
 async fn across(client: &Client, from: &Remote, to: &Remote) -> anyhow::Result<Done> {
     let found = below(client, from).await?;
     client.ensure_container(&to.container).await?;
-    let done = Done { files: found.len(), bytes: found.values().map(|(length, _)| length).sum(), same: 0 };
+    let done =
+        Done { files: found.len(), bytes: found.values().map(|(length, _)| length).sum(), same: 0 };
     let copied = stream::iter(found.into_keys()).map(|name| async move {
         let own = from.name.trim_end_matches('/');
         let (source, target) = if name.is_empty() {
             (own.to_owned(), joined(&to.name, own.rsplit('/').next().unwrap_or_default()))
         } else {
-            let under =
-                |folder: &str| if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") };
+            let under = |folder: &str| {
+                if folder.is_empty() { name.clone() } else { format!("{folder}/{name}") }
+            };
             (under(own), under(to.name.trim_end_matches('/')))
         };
         client.copy_blob((&from.container, &source), (&to.container, &target)).await
@@ -264,7 +288,8 @@ mod tests {
     fn keys_of_clusters_stay_here() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join(".lote")).unwrap();
-        fs::write(folder.path().join(".lote/account.json"), r#"{"name": "lote", "key": "a2V5"}"#).unwrap();
+        fs::write(folder.path().join(".lote/account.json"), r#"{"name": "lote", "key": "a2V5"}"#)
+            .unwrap();
         fs::create_dir(folder.path().join("team1")).unwrap();
         for name in ["a", "lote.env", "team1/lote.env"] {
             fs::write(folder.path().join(name), "a").unwrap();

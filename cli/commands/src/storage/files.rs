@@ -18,7 +18,12 @@ const AT_ONCE: usize = 8;
 /// Lists the files and folders at `place`, or else all containers.
 pub async fn list(client: &Client, place: Option<&str>, output: Output) -> anyhow::Result<()> {
     let shown: Vec<Value> = match place {
-        None => client.list_containers("").await?.into_iter().map(|name| json!({ "name": name })).collect(),
+        None => client
+            .list_containers("")
+            .await?
+            .into_iter()
+            .map(|name| json!({ "name": name }))
+            .collect(),
         Some(text) => {
             let place = remote(text)?;
             let found = below(client, &place).await?;
@@ -27,26 +32,31 @@ pub async fn list(client: &Client, place: Option<&str>, output: Output) -> anyho
             for (name, (length, _)) in found {
                 let own = match name.split_once('/') {
                     Some((folder, _)) => format!("{folder}/"),
-                    None if name.is_empty() => place.name.rsplit('/').next().unwrap_or_default().to_owned(),
+                    None if name.is_empty() => {
+                        place.name.rsplit('/').next().unwrap_or_default().to_owned()
+                    }
                     None => name,
                 };
                 let (bytes, files) = level.entry(own).or_default();
                 (*bytes, *files) = (*bytes + length, *files + 1);
             }
-            let shown = level
-                .into_iter()
-                .map(|(name, (bytes, files))| json!({ "name": name, "bytes": bytes, "files": files }));
+            let shown = level.into_iter().map(
+                |(name, (bytes, files))| json!({ "name": name, "bytes": bytes, "files": files }),
+            );
             shown.collect()
         }
     };
     let row = |one: &Value| {
-        let size = one["bytes"].as_u64().map_or_else(String::new, |bytes| BinaryBytes(bytes).to_string());
+        let size =
+            one["bytes"].as_u64().map_or_else(String::new, |bytes| BinaryBytes(bytes).to_string());
         let files = one["files"].as_u64().map_or_else(String::new, |files| files.to_string());
         vec![output::cell(&one["name"]), size, files]
     };
     match (output, place) {
         (Output::Json, _) => println!("{}", serde_json::to_string_pretty(&shown)?),
-        (Output::Text, None) => shown.iter().for_each(|one| println!("{}", output::cell(&one["name"]))),
+        (Output::Text, None) => {
+            shown.iter().for_each(|one| println!("{}", output::cell(&one["name"])))
+        }
         (Output::Text, Some(_)) => {
             let columns = [Column::Name("NAME"), Column::Number("SIZE"), Column::Number("FILES")];
             println!("{}", output::table(&columns, &shown.iter().map(row).collect::<Vec<_>>()));
@@ -95,7 +105,8 @@ pub async fn link(client: &Client, place: &str, expires: Seconds) -> anyhow::Res
     let Remote { container, name } = remote(place)?;
     ensure!(!name.is_empty(), "`{place}` is a container; a link opens one file");
     let body = json!({ "container": container, "blob": name, "expiresInSeconds": expires.0 });
-    let SignedLink { query } = serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
+    let SignedLink { query } =
+        serde_json::from_slice(&client.post("/lote/storage/links", &body).await?)?;
     Ok(format!("{}/{container}/{}?{query}", client.current().blob, path(&name)))
 }
 

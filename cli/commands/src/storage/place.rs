@@ -24,10 +24,12 @@ impl std::fmt::Display for Remote {
 pub fn remote(text: &str) -> anyhow::Result<Remote> {
     let text = text.strip_prefix(MARK).unwrap_or(text);
     let (container, name) = text.split_once('/').unwrap_or((text, ""));
-    let is_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-$".contains(&byte);
+    let is_name =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-$".contains(&byte);
     ensure!(
         (3..=63).contains(&container.len()) && container.bytes().all(is_name),
-        "`{text}`: a path on the cluster begins with a container's name: 3 to 63 lower-case letters, digits and `-`"
+        "`{text}`: a path on the cluster begins with a container's name: 3 to 63 lower-case \
+         letters, digits and `-`"
     );
     Ok(Remote { container: container.to_owned(), name: name.to_owned() })
 }
@@ -44,7 +46,8 @@ fn is_surely_here(text: &str) -> bool {
     text == "." || text == ".." || ["/", "./", "../"].iter().any(|start| text.starts_with(start))
 }
 
-/// Decides the direction of a copy. `is_there` tells whether a path exists in the cluster's storage.
+/// Decides the direction of a copy. `is_there` tells whether a path exists in the cluster's
+/// storage.
 pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
     from: &str,
     to: &str,
@@ -52,7 +55,8 @@ pub async fn decide<F: Future<Output = anyhow::Result<bool>>>(
 ) -> anyhow::Result<Copy> {
     let unclear = |text: &str| {
         anyhow::anyhow!(
-            "`{text}` could be here or on the cluster: write ./{text} for the one here, {MARK}{text} for the other"
+            "`{text}` could be here or on the cluster: write ./{text} for the one here, \
+             {MARK}{text} for the other"
         )
     };
     let here = [from, to].map(is_surely_here);
@@ -89,7 +93,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let here = folder.path().to_str().unwrap();
         let of = |text: &str| remote(text).unwrap();
-        assert_eq!(decide(here, "box/in", there).await.unwrap(), Copy::Up(here.into(), of("box/in")));
+        assert_eq!(
+            decide(here, "box/in", there).await.unwrap(),
+            Copy::Up(here.into(), of("box/in"))
+        );
         assert_eq!(
             decide("box/in", "./down", there).await.unwrap(),
             Copy::Down(of("box/in"), "./down".into())

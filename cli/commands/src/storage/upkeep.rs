@@ -43,7 +43,8 @@ impl Upkeep {
         })
     }
 
-    /// Whether the command need not wait for this coordinator any more. `before` is the answer to the request.
+    /// Whether the command need not wait for this coordinator any more. `before` is the answer to
+    /// the request.
     fn is_finished(self, coordinator: &CoordinatorStorage, before: &StorageStatus) -> bool {
         let Some(pass) = self.pass_of(coordinator) else { return true };
         let earlier = before.coordinators.iter().find(|earlier| earlier.peer == coordinator.peer);
@@ -63,7 +64,8 @@ pub async fn show_status(options: &ClientOptions) -> anyhow::Result<()> {
     say(options.output, &answer, &text(&StorageStatus::deserialize(&answer)?))
 }
 
-/// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks are lost.
+/// Starts the work on all coordinators, and waits for its end. The exit code says whether chunks
+/// are lost.
 pub async fn run(options: &ClientOptions, work: Upkeep) -> anyhow::Result<ExitCode> {
     let client = client(options)?;
     let before = client.post(&format!("{PATH}/{}", work.route()), &json!({})).await?;
@@ -82,7 +84,12 @@ pub async fn run(options: &ClientOptions, work: Upkeep) -> anyhow::Result<ExitCo
 
 /// The bytes that garbage collection has freed since the coordinators started.
 fn collected_bytes(status: &StorageStatus) -> u64 {
-    status.coordinators.iter().flat_map(|one| &one.storage).map(|storage| storage.collected_bytes).sum()
+    status
+        .coordinators
+        .iter()
+        .flat_map(|one| &one.storage)
+        .map(|storage| storage.collected_bytes)
+        .sum()
 }
 
 /// Waits until every reachable coordinator has finished, and returns the last answer.
@@ -116,8 +123,10 @@ async fn follow(client: &Client, work: Upkeep, before: &StorageStatus) -> anyhow
 
 fn text(status: &StorageStatus) -> String {
     let ratio = or_dash(status.deduplication_ratio.map(|ratio| format!("{ratio:.2}")));
-    // The figures are known only after a full scan of the chunks since the last change of coordinators.
-    let is_unknown = status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
+    // The figures are known only after a full scan of the chunks since the last change of
+    // coordinators.
+    let is_unknown =
+        status.are_whole == Some(false) && status.under_replicated == 0 && status.lost == 0;
     let caveat = if is_unknown { "; not everything has been looked at yet" } else { "" };
     let mut lines = vec![
         format!("files    {}, {}", status.files, BinaryBytes(status.file_bytes)),
@@ -141,11 +150,16 @@ fn text(status: &StorageStatus) -> String {
 
     let rows: Vec<Vec<String>> = status.coordinators.iter().map(row).collect();
     lines.push(String::new());
-    lines.push(table(&["COORDINATOR", "CHUNKS", "BYTES", "COLLECTION", "REPAIR", "VERIFICATION"], &rows));
+    lines.push(table(
+        &["COORDINATOR", "CHUNKS", "BYTES", "COLLECTION", "REPAIR", "VERIFICATION"],
+        &rows,
+    ));
 
     for coordinator in &status.coordinators {
         for (work, pass) in coordinator.storage.iter().flat_map(passes) {
-            lines.extend(pass.trouble.iter().map(|why| format!("{} {work}: {why}", name(coordinator))));
+            lines.extend(
+                pass.trouble.iter().map(|why| format!("{} {work}: {why}", name(coordinator))),
+            );
         }
     }
     lines.join("\n")
@@ -164,7 +178,9 @@ fn name(coordinator: &CoordinatorStorage) -> String {
 }
 
 fn row(coordinator: &CoordinatorStorage) -> Vec<String> {
-    let Some(storage) = &coordinator.storage else { return vec![name(coordinator), "silent".to_owned()] };
+    let Some(storage) = &coordinator.storage else {
+        return vec![name(coordinator), "silent".to_owned()];
+    };
     let mut cells =
         vec![name(coordinator), storage.chunks.to_string(), BinaryBytes(storage.bytes).to_string()];
     for (_, pass) in passes(storage) {
@@ -183,11 +199,10 @@ mod tests {
 
     #[test]
     fn the_state_of_things_in_words() {
-        let idle = json!({ "running": false, "finished": "noon", "done": 3, "total": 3, "trouble": null });
-        let busy =
-            json!({ "running": true, "finished": null, "done": 1, "total": 3, "trouble": "c3 is silent" });
-        let storage =
-            json!({ "chunks": 3, "bytes": 2048, "collection": idle, "repair": busy, "verification": idle });
+        let idle =
+            json!({ "running": false, "finished": "noon", "done": 3, "total": 3, "trouble": null });
+        let busy = json!({ "running": true, "finished": null, "done": 1, "total": 3, "trouble": "c3 is silent" });
+        let storage = json!({ "chunks": 3, "bytes": 2048, "collection": idle, "repair": busy, "verification": idle });
         let status = json!({
             "files": 2, "fileBytes": 4096, "copies": 2, "copiesWanted": 3, "chunks": 3, "bytes": 1_572_864,
             "unreferencedChunks": 0, "unreferencedBytes": 0, "underReplicated": 1, "lost": 0, "damaged": 0,

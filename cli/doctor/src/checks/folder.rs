@@ -15,12 +15,15 @@ use tokio::time::Instant;
 
 /// Each submission in the folder may wait for the answer.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-const FILE_SERVER: &str = "repair the machine's mount of this folder, unless people.directory has failed too";
+const FILE_SERVER: &str =
+    "repair the machine's mount of this folder, unless people.directory has failed too";
 
 pub async fn check_sharing(targets: &[Target<'_>]) {
     let answers = join_all(targets.iter().map(look)).await;
-    let is_shared =
-        answers.iter().flatten().any(|(host, _)| !host.is_own && matches!(host.sight, Sight::Same { .. }));
+    let is_shared = answers
+        .iter()
+        .flatten()
+        .any(|(host, _)| !host.is_own && matches!(host.sight, Sight::Same { .. }));
 
     for (target, answer) in targets.iter().zip(answers) {
         let judge = |(host, delay)| judge_sight(&host, delay, is_shared, target.identity());
@@ -34,8 +37,10 @@ async fn look(target: &Target<'_>) -> Result<(HostSight, Duration), NoAnswer> {
     let job = target.job(&Probe::Folder);
 
     let begun = Instant::now();
-    let asking = trial::look_at(&runner.client, runner.person(target.identity()), &job.submission, &here);
-    let host = runner.in_time(asking).await??.hosts.pop().context("the machine has left the pool")?;
+    let asking =
+        trial::look_at(&runner.client, runner.person(target.identity()), &job.submission, &here);
+    let host =
+        runner.in_time(asking).await??.hosts.pop().context("the machine has left the pool")?;
     Ok((host, begun.elapsed()))
 }
 
@@ -43,7 +48,10 @@ async fn look(target: &Target<'_>) -> Result<(HostSight, Duration), NoAnswer> {
 fn judge_sight(host: &HostSight, delay: Duration, is_shared: bool, identity: Identity) -> Outcome {
     let verdict = match host.sight {
         _ if host.is_silent => {
-            return Outcome::failed("the machine gave no answer about your current folder", FILE_SERVER);
+            return Outcome::failed(
+                "the machine gave no answer about your current folder",
+                FILE_SERVER,
+            );
         }
         Sight::Unknown => return Outcome::not_made("you cannot write to your current folder"),
         Sight::Closed if identity == Identity::Person => {
@@ -52,7 +60,9 @@ fn judge_sight(host: &HostSight, delay: Duration, is_shared: bool, identity: Ide
                 "give your user access to that path on this machine, without Kerberos",
             );
         }
-        Sight::Closed => return Outcome::not_made("your current folder is closed to the default user"),
+        Sight::Closed => {
+            return Outcome::not_made("your current folder is closed to the default user");
+        }
         Sight::Missing | Sight::Other if is_shared => {
             return Outcome::warning(
                 "other machines share your current folder, but this machine does not",

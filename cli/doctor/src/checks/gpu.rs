@@ -15,12 +15,16 @@ pub async fn check(target: &Target<'_>) {
 
     let available = target.place.available_gpus;
     if available < offered {
-        let why = format!("{} of {offered} GPUs are busy, or beyond your limit", offered - available);
+        let why =
+            format!("{} of {offered} GPUs are busy, or beyond your limit", offered - available);
         target.record(Check::GpuUse, Outcome::not_made(why));
     }
     if available > 0 {
         for identity in target.identities() {
-            target.record(Check::GpuUse, check_use(target, identity).await.with_context(identity.phrase()));
+            target.record(
+                Check::GpuUse,
+                check_use(target, identity).await.with_context(identity.phrase()),
+            );
         }
     }
     target.record(Check::GpuHidden, check_hiding(target).await);
@@ -28,8 +32,8 @@ pub async fn check(target: &Target<'_>) {
 
 async fn check_use(target: &Target<'_>, identity: Identity) -> Outcome {
     let with_gpus = async |gpus| {
-        let job =
-            Job::new(target.place, identity, &Probe::Gpus).with(Resources { gpus, ..Resources::default() });
+        let job = Job::new(target.place, identity, &Probe::Gpus)
+            .with(Resources { gpus, ..Resources::default() });
         target.runner.ask(&job).await.map_or_else(Outcome::from, judge_use)
     };
 
@@ -52,16 +56,22 @@ fn judge_use(GpuFacts { is_amd, is_partitioned, has_uuids, trial }: GpuFacts) ->
     match trial {
         Ok(GpuTrial::Used(count)) => {
             let uuids = if has_uuids { "UUIDs as reserved" } else { "UUIDs not compared" };
-            let mig = if is_partitioned { "; MIG is on, so a process uses only one part" } else { "" };
-            Outcome::passed(format!("{library} allocated memory on {}; {uuids}{mig}", counted(count)))
+            let mig =
+                if is_partitioned { "; MIG is on, so a process uses only one part" } else { "" };
+            Outcome::passed(format!(
+                "{library} allocated memory on {}; {uuids}{mig}",
+                counted(count)
+            ))
         }
         Ok(GpuTrial::WrongCount { seen: 0, .. }) if is_partitioned => Outcome::failed(
             "MIG is on, and CUDA finds no part of the task's GPU",
-            "create parts with `nvidia-smi mig`, and list them in the worker's CUDA_VISIBLE_DEVICES",
+            "create parts with `nvidia-smi mig`, and list them in the worker's \
+             CUDA_VISIBLE_DEVICES",
         ),
         Ok(GpuTrial::WrongCount { seen, reserved }) => Outcome::failed(
             format!("a task reserved {}, and {library} sees {seen}", counted(reserved)),
-            "offer only GPUs that ordinary users can open: check the worker's --gpus and the rights of the files in /dev",
+            "offer only GPUs that ordinary users can open: check the worker's --gpus and the \
+             rights of the files in /dev",
         ),
         Ok(GpuTrial::Foreign(uuid)) => Outcome::failed(
             format!("a task sees {uuid}, which it has not reserved"),
@@ -72,9 +82,10 @@ fn judge_use(GpuFacts { is_amd, is_partitioned, has_uuids, trial }: GpuFacts) ->
             "give that file the group `render` and the mode 660",
         ),
         // Only NVIDIA's driver gives UUIDs, and programs cannot bring its library along.
-        Err(RuntimeError::NoLibrary(why)) if has_uuids => {
-            Outcome::failed(why, "install the CUDA library of NVIDIA's driver (libcuda1, libnvidia-compute)")
-        }
+        Err(RuntimeError::NoLibrary(why)) if has_uuids => Outcome::failed(
+            why,
+            "install the CUDA library of NVIDIA's driver (libcuda1, libnvidia-compute)",
+        ),
         Err(RuntimeError::NoLibrary(why)) => Outcome::not_made(why),
         Err(RuntimeError::Busy(why)) => {
             Outcome::not_made(format!("another process may be using the GPU: {why}"))

@@ -8,7 +8,9 @@ use crate::runner::NoAnswer;
 use lote_shared::model::Resources;
 
 pub async fn check(target: &Target<'_>) -> Outcome {
-    let job = target.job(&Probe::Memory).with(Resources { memory_mib: LIMIT_MIB, ..Resources::default() });
+    let job = target
+        .job(&Probe::Memory)
+        .with(Resources { memory_mib: LIMIT_MIB, ..Resources::default() });
     match target.runner.ask(&job).await {
         Err(NoAnswer::OverMemory) if target.machine.member.kernel_limits == Some(true) => {
             Outcome::passed("the kernel ended a task over its memory")

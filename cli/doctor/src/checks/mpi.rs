@@ -7,19 +7,22 @@ use crate::report::{Check, Outcome};
 use lote_shared::model::EnvironmentSetting;
 use lote_steps::mpi::library;
 
-/// The only variables of the caller that a probe gets. Modules and virtualenvs choose an MPI through them.
+/// The only variables of the caller that a probe gets. Modules and virtualenvs choose an MPI
+/// through them.
 const VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", library::VARIABLE];
 const INSTALL: &str = "install the system's PMIx here (Debian: libpmix-dev, RHEL: pmix)";
 
 pub async fn check(targets: &[Target<'_>]) {
     let job = |target: &Target| {
-        let setting =
-            |name: &str| Some(EnvironmentSetting { name: name.to_owned(), value: std::env::var(name).ok()? });
+        let setting = |name: &str| {
+            Some(EnvironmentSetting { name: name.to_owned(), value: std::env::var(name).ok()? })
+        };
         let mut job = target.job(&Probe::Mpi);
         job.submission.environment = VARIABLES.into_iter().filter_map(setting).collect();
         job
     };
-    let answers: Vec<(_, MpiFacts)> = ask_all(targets, &[Check::Pmix, Check::LockedMemory], job).await;
+    let answers: Vec<(_, MpiFacts)> =
+        ask_all(targets, &[Check::Pmix, Check::LockedMemory], job).await;
 
     let with_pmix = answers.iter().find(|(_, facts)| matches!(facts.pmix, Ok(Some(_))));
     let with_pmix = with_pmix.map(|(target, _)| target.machine.name.as_str());
@@ -43,9 +46,9 @@ fn judge_pmix(facts: &MpiFacts, with_pmix: Option<&str>) -> Outcome {
         (Ok(None), Some(other)) => {
             Outcome::warning(format!("there is no libpmix, but {other} has one"), INSTALL)
         }
-        (Ok(None), None) => {
-            Outcome::not_made("there is no libpmix, and no Open MPI on your PATH that would need it")
-        }
+        (Ok(None), None) => Outcome::not_made(
+            "there is no libpmix, and no Open MPI on your PATH that would need it",
+        ),
     }
 }
 

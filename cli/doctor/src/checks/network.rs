@@ -42,7 +42,8 @@ pub async fn check(targets: &[Target<'_>]) {
 
         match facts.free_port {
             Ok(port) => {
-                let endpoint = Endpoint { address, port, greeting: uuid::Uuid::new_v4().to_string() };
+                let endpoint =
+                    Endpoint { address, port, greeting: uuid::Uuid::new_v4().to_string() };
                 peers.push(Peer { target, endpoint, ports: facts.ports });
             }
             Err(why) => target.record(
@@ -61,14 +62,16 @@ pub async fn check(targets: &[Target<'_>]) {
 /// Whether the workers are all on one machine, as those of `lote up` are.
 fn is_one_machine(targets: &[Target]) -> bool {
     targets.windows(2).all(|pair| {
-        pair[1].machine.member.shares_machine && pair[0].place.host.address == pair[1].place.host.address
+        pair[1].machine.member.shares_machine
+            && pair[0].place.host.address == pair[1].place.host.address
     })
 }
 
 async fn meet(peers: &[Peer<'_>]) -> Vec<Connections> {
     let all: Vec<Endpoint> = peers.iter().map(|peer| peer.endpoint.clone()).collect();
     let job_of = |peer: &Peer| {
-        peer.target.job(&Probe::Connections(Meeting { own: peer.endpoint.clone(), all: all.clone() }))
+        peer.target
+            .job(&Probe::Connections(Meeting { own: peer.endpoint.clone(), all: all.clone() }))
     };
     let jobs: Vec<(_, Job)> = peers.iter().map(|peer| (peer.target.runner, job_of(peer))).collect();
 
@@ -83,18 +86,20 @@ async fn meet(peers: &[Peer<'_>]) -> Vec<Connections> {
     }))
     .await;
 
-    let connections = join_all(jobs.iter().zip(listening).map(|((runner, job), listening)| async move {
-        listening?;
-        runner.signal(job, START_SIGNAL).await?;
-        runner.answer(job, 1).await
-    }))
-    .await;
+    let connections =
+        join_all(jobs.iter().zip(listening).map(|((runner, job), listening)| async move {
+            listening?;
+            runner.signal(job, START_SIGNAL).await?;
+            runner.answer(job, 1).await
+        }))
+        .await;
 
     join_all(jobs.iter().map(|(runner, job)| runner.delete(job))).await;
     connections
 }
 
-/// Judges the connections to one machine, because its address or its firewall is the usual cause of a failure.
+/// Judges the connections to one machine, because its address or its firewall is the usual cause of
+/// a failure.
 fn judge_connections(to: usize, peers: &[Peer], connections: &[Connections]) -> Outcome {
     if let Err(reason) = &connections[to] {
         return reason.clone().into();
@@ -106,17 +111,22 @@ fn judge_connections(to: usize, peers: &[Peer], connections: &[Connections]) -> 
             Some((from.target.machine.name.as_str(), made.as_ref().ok()?.get(to)?))
         })
         .collect();
-    let (hosts, failures): (Vec<&str>, Vec<&Connection>) =
-        incoming.iter().copied().filter(|(_, connection)| **connection != Connection::Works).unzip();
+    let (hosts, failures): (Vec<&str>, Vec<&Connection>) = incoming
+        .iter()
+        .copied()
+        .filter(|(_, connection)| **connection != Connection::Works)
+        .unzip();
 
     let Peer { endpoint: Endpoint { address, port, .. }, ports, .. } = &peers[to];
-    let cause = |why: &str| format!("{} cannot connect to {address} port {port}: {why}", hosts.join(", "));
+    let cause =
+        |why: &str| format!("{} cannot connect to {address} port {port}: {why}", hosts.join(", "));
     let is_loopback = address.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     match failures.first() {
         Some(Connection::Blocked(why)) if !is_loopback => Outcome::failed(
             cause(why),
             format!(
-                "open the TCP ports {ports} of this machine to the others, if {address} is on their network"
+                "open the TCP ports {ports} of this machine to the others, if {address} is on \
+                 their network"
             ),
         ),
         Some(Connection::Blocked(why) | Connection::WrongAddress(why)) => Outcome::failed(
@@ -131,14 +141,18 @@ fn judge_connections(to: usize, peers: &[Peer], connections: &[Connections]) -> 
     }
 }
 
-/// PyTorch's gloo listens at the first address of the machine's name, and at loopback if there is none.
+/// PyTorch's gloo listens at the first address of the machine's name, and at loopback if there is
+/// none.
 fn judge_name(addresses: Result<Vec<IpAddr>, String>) -> Outcome {
     let cause = match addresses.as_deref() {
         Ok([first, ..]) if !first.is_loopback() => {
             return Outcome::passed("the host name resolves to a network address");
         }
         Ok([first, ..]) => {
-            format!("the host name resolves to {first}, which breaks PyTorch's gloo on several machines")
+            format!(
+                "the host name resolves to {first}, which breaks PyTorch's gloo on several \
+                 machines"
+            )
         }
         Ok([]) => "the host name does not resolve".to_owned(),
         Err(why) => format!("the host name does not resolve: {why}"),

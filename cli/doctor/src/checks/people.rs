@@ -16,22 +16,29 @@ type Ids = BTreeMap<String, u32>;
 
 pub async fn check(targets: &[Target<'_>]) {
     let checks = [Check::UserIds, Check::Directory];
-    let answers: Vec<(_, PeopleFacts)> = ask_all(targets, &checks, |target| target.job(&Probe::People)).await;
+    let answers: Vec<(_, PeopleFacts)> =
+        ask_all(targets, &checks, |target| target.job(&Probe::People)).await;
     let all_ids: Vec<(&str, &Ids)> = answers
         .iter()
         .filter(|(target, _)| target.machine.serves_people)
-        .filter_map(|(target, facts)| Some((target.machine.name.as_str(), facts.local_ids.as_ref().ok()?)))
+        .filter_map(|(target, facts)| {
+            Some((target.machine.name.as_str(), facts.local_ids.as_ref().ok()?))
+        })
         .collect();
 
     for (target, facts) in &answers {
         target.record(Check::Directory, judge_lookup(facts));
 
         let outcome = match &facts.local_ids {
-            _ if !target.machine.serves_people => Outcome::not_made("the worker runs no tasks as people"),
-            _ if target.identity() == Identity::Person && facts.is_known == Ok(false) => Outcome::failed(
-                "your user id has no name here, so ssh and other programs fail",
-                "create your user on this machine, with the same name and id",
-            ),
+            _ if !target.machine.serves_people => {
+                Outcome::not_made("the worker runs no tasks as people")
+            }
+            _ if target.identity() == Identity::Person && facts.is_known == Ok(false) => {
+                Outcome::failed(
+                    "your user id has no name here, so ssh and other programs fail",
+                    "create your user on this machine, with the same name and id",
+                )
+            }
             Ok(ids) => judge_ids(ids, &all_ids),
             Err(why) => Outcome::not_made(why),
         };

@@ -14,13 +14,20 @@ pub async fn check(target: &Target<'_>) {
     target.record(Check::Clock, judge_clock(target.system.clock_ms, &target.asked_ms));
 
     let checks = [Check::Units, Check::RemoveIpc, Check::Nosuid];
-    let Some(facts) = target.ask_for::<ServiceFacts>(&checks, target.job(&Probe::Services)).await else {
+    let Some(facts) = target.ask_for::<ServiceFacts>(&checks, target.job(&Probe::Services)).await
+    else {
         return;
     };
-    target.record(Check::Units, facts.units.map_or_else(Outcome::not_made, |units| judge_units(&units)));
+    target.record(
+        Check::Units,
+        facts.units.map_or_else(Outcome::not_made, |units| judge_units(&units)),
+    );
 
     if target.machine.serves_people {
-        target.record(Check::RemoveIpc, facts.removes_ipc.map_or_else(Outcome::not_made, judge_logind));
+        target.record(
+            Check::RemoveIpc,
+            facts.removes_ipc.map_or_else(Outcome::not_made, judge_logind),
+        );
         target.record(Check::Nosuid, judge_mount(facts.is_nosuid));
     } else {
         for check in [Check::RemoveIpc, Check::Nosuid] {
@@ -29,7 +36,8 @@ pub async fn check(target: &Target<'_>) {
     }
 }
 
-/// The task read its clock at some moment of `asked_ms`, so a slow task is not taken for a wrong clock.
+/// The task read its clock at some moment of `asked_ms`, so a slow task is not taken for a wrong
+/// clock.
 fn judge_clock(clock_ms: u64, asked_ms: &RangeInclusive<u64>) -> Outcome {
     let ahead_ms = clock_ms.saturating_sub(*asked_ms.end());
     let behind_ms = asked_ms.start().saturating_sub(clock_ms);
@@ -90,12 +98,14 @@ fn judge_mount(is_nosuid: bool) -> Outcome {
         return Outcome::passed("the worker's folder is mounted nosuid");
     }
     Outcome::failed(
-        "the worker's folder is not mounted nosuid, so people cannot use images, podman or Apptainer",
+        "the worker's folder is not mounted nosuid, so people cannot use images, podman or \
+         Apptainer",
         "run the worker as a service (`lote service install`), which mounts its folder that way",
     )
 }
 
-/// Runs an empty script as `sbatch --mail-type=BEGIN` does. A task cannot call `sendmail` itself, which needs its set-group-ID bit.
+/// Runs an empty script as `sbatch --mail-type=BEGIN` does. A task cannot call `sendmail` itself,
+/// which needs its set-group-ID bit.
 pub async fn send_mail(target: &Target<'_>, mail: &Mail) -> Outcome {
     if !target.place.host.sends_mail {
         return Outcome::failed(
@@ -126,7 +136,8 @@ pub async fn send_mail(target: &Target<'_>, mail: &Mail) -> Outcome {
     target.runner.delete(&job).await;
     result.map_or_else(Outcome::from, |()| {
         Outcome::passed(
-            "a job asked for a mail; if none arrives, read the logs of the worker and the mail agent",
+            "a job asked for a mail; if none arrives, read the logs of the worker and the mail \
+             agent",
         )
     })
 }

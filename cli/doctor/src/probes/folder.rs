@@ -1,4 +1,5 @@
-//! The three steps of a folder's round trip: the command fills the folder, a task changes its snapshot, and the command looks at the result.
+//! The three steps of a folder's round trip: the command fills the folder, a task changes its
+//! snapshot, and the command looks at the result.
 
 use anyhow::{Context, ensure};
 use std::fs;
@@ -19,16 +20,23 @@ pub fn fill(folder: &Path) -> anyhow::Result<()> {
 
 pub fn change() -> anyhow::Result<()> {
     // `mv` copies a folder where the mount cannot rename it, as under a worker that is not root.
-    let moved =
-        std::process::Command::new("mv").args([OLD_FOLDER, NEW_FOLDER]).output().context("running `mv`")?;
-    ensure!(moved.status.success(), "renaming a folder: {}", String::from_utf8_lossy(&moved.stderr).trim());
+    let moved = std::process::Command::new("mv")
+        .args([OLD_FOLDER, NEW_FOLDER])
+        .output()
+        .context("running `mv`")?;
+    ensure!(
+        moved.status.success(),
+        "renaming a folder: {}",
+        String::from_utf8_lossy(&moved.stderr).trim()
+    );
 
     fs::remove_file(DELETED).context("deleting a file")?;
     fs::write(CREATED, CONTENT).context("creating a file")
 }
 
 pub fn verify(folder: &Path) -> anyhow::Result<()> {
-    let has = |path: &Path| fs::read(folder.join(path)).is_ok_and(|bytes| bytes == CONTENT.as_bytes());
+    let has =
+        |path: &Path| fs::read(folder.join(path)).is_ok_and(|bytes| bytes == CONTENT.as_bytes());
     ensure!(has(Path::new(CREATED)), "a new file did not come back");
     ensure!(has(&Path::new(NEW_FOLDER).join(MOVED)), "a renamed folder did not come back");
     ensure!(!folder.join(OLD_FOLDER).try_exists()?, "a renamed folder also kept its old name");

@@ -1,4 +1,5 @@
-//! Uses the task's GPUs as a program would. It never allocates on a GPU that the task has not reserved.
+//! Uses the task's GPUs as a program would. It never allocates on a GPU that the task has not
+//! reserved.
 
 mod runtime;
 

@@ -29,10 +29,13 @@ pub fn cgroup_obstacle() -> Option<String> {
     };
 
     let mut needed = CONTROLLERS.split(' ').map(|name| name.trim_start_matches('+'));
-    if let Some(missing) = needed.find(|name| !present.split_whitespace().any(|found| found == *name)) {
+    if let Some(missing) =
+        needed.find(|name| !present.split_whitespace().any(|found| found == *name))
+    {
         return Some(format!("cgroup v2 lacks the controller `{missing}`"));
     }
 
-    let is_read_only = statvfs(FILE).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
+    let is_read_only =
+        statvfs(FILE).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
     is_read_only.then(|| "/sys/fs/cgroup is read-only".to_owned())
 }

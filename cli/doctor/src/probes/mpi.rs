@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct MpiFacts {
-    /// The path of the library; `None` if there is none. The error is that of a library that does not load.
+    /// The path of the library; `None` if there is none. The error is that of a library that does
+    /// not load.
     pub pmix: Result<Option<String>, String>,
     pub has_open_mpi: bool,
     pub has_infiniband: bool,

@@ -1,7 +1,8 @@
 //! Connects the machines in pairs, at their announced addresses and at ports that steps use.
 //!
-//! Each task listens, answers that it is ready, and connects to the others after [`START_SIGNAL`]. So a refused connection never means
-//! that the other task is late. A task listens until its job is deleted.
+//! Each task listens, answers that it is ready, and connects to the others after [`START_SIGNAL`].
+//! So a refused connection never means that the other task is late. A task listens until its job is
+//! deleted.
 
 use super::{answer, run_tool};
 use anyhow::Context;
@@ -60,11 +61,13 @@ pub async fn addresses() -> AddressFacts {
     }
 }
 
-/// Searches from a random port, because steps and MPI take the ports at the ends of the range first.
+/// Searches from a random port, because steps and MPI take the ports at the ends of the range
+/// first.
 fn free_port() -> anyhow::Result<u16> {
     let range = ports::range()?;
     let first = rand::random_range(range.unreserved());
-    let mut candidates = range.unreserved().skip_while(|port| *port < first).chain(range.unreserved());
+    let mut candidates =
+        range.unreserved().skip_while(|port| *port < first).chain(range.unreserved());
     candidates
         .find(|port| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok())
         .with_context(|| format!("a task can listen at no port of {range}"))
@@ -101,7 +104,8 @@ async fn greet(listener: TcpListener, greeting: String) -> io::Result<()> {
 async fn connect(to: &Endpoint) -> Connection {
     let listen = async {
         let mut addresses = tokio::net::lookup_host((to.address.as_str(), to.port)).await?;
-        let address = addresses.find(SocketAddr::is_ipv4).ok_or(io::ErrorKind::NetworkUnreachable)?;
+        let address =
+            addresses.find(SocketAddr::is_ipv4).ok_or(io::ErrorKind::NetworkUnreachable)?;
         let mut stream = TcpStream::connect(address).await?;
         let mut heard = vec![0; to.greeting.len()];
         stream.read_exact(&mut heard).await?;
@@ -115,7 +119,9 @@ async fn connect(to: &Endpoint) -> Connection {
             Connection::WrongAddress(error.kind().to_string())
         }
         // The resolver's errors have no number.
-        Ok(Err(error)) if error.raw_os_error().is_none() => Connection::WrongAddress(error.to_string()),
+        Ok(Err(error)) if error.raw_os_error().is_none() => {
+            Connection::WrongAddress(error.to_string())
+        }
         Ok(Err(error)) => Connection::Blocked(error.to_string()),
         Err(_) => Connection::Blocked(format!("no answer in {} s", CONNECT_WITHIN.as_secs())),
     }

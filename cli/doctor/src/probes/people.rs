@@ -33,12 +33,16 @@ pub async fn look() -> PeopleFacts {
 
 fn local_ids() -> io::Result<BTreeMap<String, u32>> {
     let mut bytes = Vec::new();
-    if File::open("/etc/passwd")?.take(PASSWD_BYTES_MAX).read_to_end(&mut bytes)? as u64 == PASSWD_BYTES_MAX {
+    if File::open("/etc/passwd")?.take(PASSWD_BYTES_MAX).read_to_end(&mut bytes)? as u64
+        == PASSWD_BYTES_MAX
+    {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
 
     let person = |line: &str| {
-        let [name, _, id, _, _, _, shell] = line.split(':').collect::<Vec<_>>()[..] else { return None };
+        let [name, _, id, _, _, _, shell] = line.split(':').collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let id: u32 = id.parse().ok()?;
         let can_log_in = !shell.ends_with("/nologin") && !shell.ends_with("/false");
         (id >= Person::FIRST_USER && can_log_in).then(|| (name.to_owned(), id))

@@ -1,6 +1,7 @@
 //! Looks at systemd's units, logind and the worker's mount.
 //!
-//! The system bus refuses a user without a name, such as a pool's user. So each look also works from systemd's files.
+//! The system bus refuses a user without a name, such as a pool's user. So each look also works
+//! from systemd's files.
 
 use super::run_tool;
 use anyhow::{Context, ensure};
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 pub const COORDINATOR_UNIT: &str = "lote-coordinator.service";
-const UNITS: [&str; 4] = ["lote-worker.service", COORDINATOR_UNIT, "lote-backup.timer", "lote-up.service"];
+const UNITS: [&str; 4] =
+    ["lote-worker.service", COORDINATOR_UNIT, "lote-backup.timer", "lote-up.service"];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ServiceFacts {
@@ -44,7 +46,8 @@ fn check_booted() -> anyhow::Result<()> {
 async fn units() -> anyhow::Result<Vec<Unit>> {
     check_booted()?;
 
-    let listed = run_tool("systemctl", &["--root=/", "--no-legend", "list-unit-files", "lote-*"]).await?;
+    let listed =
+        run_tool("systemctl", &["--root=/", "--no-legend", "list-unit-files", "lote-*"]).await?;
     // An empty list has an exit code too, but no message.
     ensure!(
         listed.status.success() || listed.stderr.is_empty(),
@@ -54,7 +57,8 @@ async fn units() -> anyhow::Result<Vec<Unit>> {
 
     let listed = String::from_utf8_lossy(&listed.stdout);
     let describe = |name: &str| {
-        let state = listed.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+        let state =
+            listed.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
         let invocation = format!("/run/systemd/units/invocation:{name}");
         Unit {
             name: name.to_owned(),
@@ -82,7 +86,8 @@ async fn removes_ipc() -> anyhow::Result<bool> {
         .context("neither logind nor its files give RemoveIPC")
 }
 
-/// The last setting wins. The default differs between distributions, and the main file has it in a comment.
+/// The last setting wins. The default differs between distributions, and the main file has it in a
+/// comment.
 fn configured_removal(files: &str) -> Option<bool> {
     let settings = || files.lines().filter_map(|line| line.split_once('='));
     let set = settings().rfind(|(name, _)| name.trim() == "RemoveIPC");

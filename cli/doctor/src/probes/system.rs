@@ -14,8 +14,8 @@ pub struct SystemFacts {
 }
 
 pub fn look() -> SystemFacts {
-    let kernel =
-        fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_else(|error| format!("({error})"));
+    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")
+        .unwrap_or_else(|error| format!("({error})"));
     SystemFacts {
         kernel: kernel.trim().to_owned(),
         clock_ms: clock::wall().0,

@@ -19,7 +19,8 @@ const AT_ONCE: usize = 8;
 const WORKING: &str = "wd/";
 /// A message lists at most this many files by name.
 const NAMED_MAX: usize = 5;
-/// The nanosecond part of a downloaded file's modification time. An edit changes the time, so a file that still has this value is unedited.
+/// The nanosecond part of a downloaded file's modification time. An edit changes the time, so a
+/// file that still has this value is unedited.
 const BROUGHT_NS: u32 = 107_430_941;
 
 /// The settings for downloading a job's files.
@@ -43,8 +44,8 @@ struct Brought {
     matched: BTreeSet<String>,
 }
 
-/// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder. `since` is the submission time by this
-/// machine's clock, if known.
+/// Downloads all files that match a pattern. If the job has several tasks, each gets a subfolder.
+/// `since` is the submission time by this machine's clock, if known.
 pub async fn all(
     client: &Client,
     job: &str,
@@ -59,8 +60,11 @@ pub async fn all(
     let latest = Latest::of(client, job).await?;
     let mut sent = BTreeMap::new();
     for run in latest.runs() {
-        let found =
-            if run == job { found.clone() } else { client.get(&format!("/jobs/{}", part(run))).await? };
+        let found = if run == job {
+            found.clone()
+        } else {
+            client.get(&format!("/jobs/{}", part(run))).await?
+        };
         let files = match files::of_job(&found) {
             Some(container) => files::sent_in(client, container).await.unwrap_or_default(),
             None => BTreeMap::new(),
@@ -85,19 +89,25 @@ pub async fn all(
     let brought: Vec<Brought> = brought.buffer_unordered(AT_ONCE).try_collect().await?;
     let count: usize = brought.iter().map(|brought| brought.files).sum();
     eprintln!("lote: {count} file(s) brought to {}", into.display());
-    for pattern in patterns.iter().filter(|pattern| !brought.iter().any(|one| one.matched.contains(*pattern)))
+    for pattern in
+        patterns.iter().filter(|pattern| !brought.iter().any(|one| one.matched.contains(*pattern)))
     {
         eprintln!(
-            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is in wd/"
+            "lote: no file matches `{pattern}`; `lote job files {job} TASK` lists what there is \
+             in wd/"
         );
     }
-    let kept: Vec<String> =
-        brought.iter().flat_map(|brought| &brought.kept).map(|path| path.display().to_string()).collect();
+    let kept: Vec<String> = brought
+        .iter()
+        .flat_map(|brought| &brought.kept)
+        .map(|path| path.display().to_string())
+        .collect();
     if !kept.is_empty() {
         let more = if kept.len() > NAMED_MAX { ", …" } else { "" };
         eprintln!(
-            "lote: {} file(s) stay as they are, for they were changed here after the job was submitted: {}{more}; \
-             `lote job collect {job} PATTERN --to FOLDER` brings what the task has",
+            "lote: {} file(s) stay as they are, for they were changed here after the job was \
+             submitted: {}{more}; `lote job collect {job} PATTERN --to FOLDER` brings what the \
+             task has",
             kept.len(),
             kept[..kept.len().min(NAMED_MAX)].join(", ")
         );
@@ -110,11 +120,15 @@ impl Collect<'_> {
         let files = format!("/jobs/{}/tasks/{}/files", part(self.job), part(task));
         let listed = self
             .client
-            .list(&format!("{files}?recursive=true&$filter=startswith(name,'{WORKING}')"), usize::MAX)
+            .list(
+                &format!("{files}?recursive=true&$filter=startswith(name,'{WORKING}')"),
+                usize::MAX,
+            )
             .await?;
         let mut brought = Brought::default();
         for file in listed.iter().filter(|file| file["isDirectory"] != true) {
-            let Some(name) = file["name"].as_str().and_then(|name| name.strip_prefix(WORKING)) else {
+            let Some(name) = file["name"].as_str().and_then(|name| name.strip_prefix(WORKING))
+            else {
                 continue;
             };
             let matching: Vec<&String> =
@@ -123,7 +137,8 @@ impl Collect<'_> {
                 continue;
             }
             brought.matched.extend(matching.into_iter().cloned());
-            let is_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+            let is_inside =
+                Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
             ensure!(is_inside, "`{name}` would not be below {}", into.display());
             let target = into.join(name);
             match self.bring(&format!("{files}/{WORKING}{}", path(name)), name, &target).await? {
@@ -161,7 +176,9 @@ impl Collect<'_> {
             }
             replacing::inherit(new.as_file(), &here).with_context(at)?;
         }
-        new.as_file().set_times(FileTimes::new().set_modified(mark(clock::wall()))).with_context(at)?;
+        new.as_file()
+            .set_times(FileTimes::new().set_modified(mark(clock::wall())))
+            .with_context(at)?;
         new.persist(target).with_context(at)?;
         Ok(Outcome::Brought)
     }
@@ -179,12 +196,16 @@ enum Outcome {
 pub fn is_wanted(pattern: &str, name: &str) -> bool {
     let working = Path::new("/wd");
     let folder = Pattern::parse(pattern, working);
-    let is_in_folder =
-        || !pattern.is_empty() && !folder.has_wildcard() && working.join(name).starts_with(&folder.base);
+    let is_in_folder = || {
+        !pattern.is_empty()
+            && !folder.has_wildcard()
+            && working.join(name).starts_with(&folder.base)
+    };
     fits(pattern, name) || is_in_folder()
 }
 
-/// The modification time for a downloaded file: the previous second, with the nanoseconds that mark a download.
+/// The modification time for a downloaded file: the previous second, with the nanoseconds that mark
+/// a download.
 fn mark(now: Timestamp) -> SystemTime {
     UNIX_EPOCH + Duration::new((now.0 / 1000).saturating_sub(1), BROUGHT_NS)
 }
@@ -230,7 +251,10 @@ mod tests {
         assert!(!is_untouched(Timestamp(now.0 - 60_000)));
         let set = |time| file.as_file().set_times(FileTimes::new().set_modified(time)).unwrap();
         set(UNIX_EPOCH);
-        assert!(!is_untouched(Timestamp(now.0 - 60_000)), "an old file that was moved here a moment ago");
+        assert!(
+            !is_untouched(Timestamp(now.0 - 60_000)),
+            "an old file that was moved here a moment ago"
+        );
         set(mark(now));
         assert!(is_untouched(Timestamp(now.0 - 60_000)), "we have brought it");
         std::fs::write(file.path(), "changed").unwrap();
@@ -245,15 +269,21 @@ mod tests {
         let target = folder.path().join("result");
         fs::write(&target, "of yesterday").unwrap();
         let since = clock::wall().plus_ms(1_000);
-        let collect = Collect { client: &client, job: "j", patterns: &[], sent: BTreeMap::new(), since };
+        let collect =
+            Collect { client: &client, job: "j", patterns: &[], sent: BTreeMap::new(), since };
         // The listener closes with the connection, so that the client's next try fails at once.
         let serve = async move {
             let (mut connection, _) = listener.accept().await.unwrap();
             let _ = connection.read(&mut [0; 4_096]).await.unwrap();
-            connection.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf").await.unwrap();
+            connection
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nhalf")
+                .await
+                .unwrap();
         };
-        let (brought, ()) =
-            tokio::join!(collect.bring("/jobs/j/tasks/1/files/wd/result", "result", &target), serve);
+        let (brought, ()) = tokio::join!(
+            collect.bring("/jobs/j/tasks/1/files/wd/result", "result", &target),
+            serve
+        );
         assert!(brought.is_err());
         assert_eq!(fs::read_to_string(&target).unwrap(), "of yesterday");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);

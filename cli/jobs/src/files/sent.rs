@@ -1,14 +1,17 @@
-//! Records where a job's files came from, so that `lote job retry` can send the changed ones, and where its results went.
+//! Records where a job's files came from, so that `lote job retry` can send the changed ones, and
+//! where its results went.
 //!
-//! The record stays on this machine. If it were in the job, other users of the account could edit it and make a retry upload any local
-//! file.
+//! The record stays on this machine. If it were in the job, other users of the account could edit
+//! it and make a retry upload any local file.
 
 use crate::files::{Content, Files, SentFile, Summed, sent_in, sum_up};
 use anyhow::Context;
 use lote_api::retry::NewFiles;
 use lote_client::{Client, text};
 use lote_shared::clock;
-use lote_shared::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
+use lote_shared::spec::process::{
+    INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shell_words::quote;
@@ -50,7 +53,8 @@ impl Origin {
         Origin { since: clock::wall().0, files: files.by_name.iter().filter_map(place).collect() }
     }
 
-    /// Saves the record for a job whose files are in `container`. A failure only loses the record, so it is ignored.
+    /// Saves the record for a job whose files are in `container`. A failure only loses the record,
+    /// so it is ignored.
     pub fn remember(&self, client: &Client, job: &str, container: &str) {
         if !self.files.is_empty() && self.files.len() <= FILES_MAX {
             let _ = folder().and_then(|folder| write(self, &folder, &name(client, job, container)));
@@ -65,8 +69,10 @@ impl Origin {
     }
 
     fn is_surely_as_sent(&self, found: &Metadata, sent: &SentFile) -> bool {
-        let changed =
-            u64::try_from(found.ctime()).unwrap_or(u64::MAX).saturating_add(1).saturating_mul(1_000);
+        let changed = u64::try_from(found.ctime())
+            .unwrap_or(u64::MAX)
+            .saturating_add(1)
+            .saturating_mul(1_000);
         found.len() == sent.length() && found.len() > READ_MAX && changed <= self.since
     }
 }
@@ -82,13 +88,18 @@ impl Collected {
     /// Stands for the container in the record's name. No container has such a name.
     const KEY: &str = "--collect";
 
-    /// Records that these files of a job go to the current folder. A failure only loses a hint, so it is ignored.
+    /// Records that these files of a job go to the current folder. A failure only loses a hint, so
+    /// it is ignored.
     pub fn remember(client: &Client, job: &str, patterns: &[String]) {
         if !patterns.is_empty()
             && let Some(folder) = folder()
             && let Ok(into) = std::env::current_dir()
         {
-            write(&Collected { patterns: patterns.to_vec(), into }, &folder, &name(client, job, Self::KEY));
+            write(
+                &Collected { patterns: patterns.to_vec(), into },
+                &folder,
+                &name(client, job, Self::KEY),
+            );
         }
     }
 
@@ -99,15 +110,20 @@ impl Collected {
     /// The command that collects the same files of `job`.
     pub fn command(&self, job: &str) -> String {
         let patterns: Vec<_> = self.patterns.iter().map(|pattern| quote(pattern)).collect();
-        format!("lote job collect {job} {} --to {}", patterns.join(" "), quote(&self.into.to_string_lossy()))
+        format!(
+            "lote job collect {job} {} --to {}",
+            patterns.join(" "),
+            quote(&self.into.to_string_lossy())
+        )
     }
 }
 
 fn write(record: &impl Serialize, folder: &Path, name: &str) -> Option<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).ok()?;
     let entries = fs::read_dir(folder).ok()?.flatten();
-    let mut known: Vec<_> =
-        entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).collect();
+    let mut known: Vec<_> = entries
+        .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path())))
+        .collect();
     known.sort();
     for (_, oldest) in known.iter().take((known.len() + 1).saturating_sub(JOBS_MAX)) {
         let _ = fs::remove_file(oldest);
@@ -202,11 +218,14 @@ impl Changes {
             ));
         }
         if self.origin.is_none() {
-            let why = "this machine does not know where the files of the job came from, so their first copies run; \
-                       submit the job again to run changed ones";
+            let why = "this machine does not know where the files of the job came from, so their \
+                       first copies run; submit the job again to run changed ones";
             told.push(why.to_owned());
         } else if !self.gone.is_empty() {
-            told.push(format!("not here any more, so the first copies run: {}", some(self.gone.iter())));
+            told.push(format!(
+                "not here any more, so the first copies run: {}",
+                some(self.gone.iter())
+            ));
         }
         told
     }
@@ -215,13 +234,15 @@ impl Changes {
     pub async fn send(&mut self, client: &Client) -> anyhow::Result<NewFiles> {
         let is_checked = self.there.contains_key(SUMS_FILE);
         let content = |(name, facts): (&String, &SentFile)| {
-            // Hash the local files, because other users of the account can change the copies in the container.
+            // Hash the local files, because other users of the account can change the copies in the
+            // container.
             let here = self
                 .origin
                 .as_ref()
                 .and_then(|origin| origin.file(name))
                 .filter(|_| is_checked && name != SCRIPT);
-            // A file in the tree (packed folder) is only hashed, so default blob properties are enough.
+            // A file in the tree (packed folder) is only hashed, so default blob properties are
+            // enough.
             let facts = if let SentFile::Blob(facts) = facts { *facts } else { Default::default() };
             let sent = Content::Sent(self.container.clone(), facts);
             (name.clone(), here.map_or(sent, |(path, _)| Content::File(path.to_owned())))
@@ -231,15 +252,24 @@ impl Changes {
         let is_in_tree = |(name, sent): &(&String, &SentFile)| {
             matches!(sent, SentFile::InTree(_)) && !self.changed.contains_key(*name)
         };
-        let in_tree: Vec<&String> = self.there.iter().filter(is_in_tree).map(|(name, _)| name).collect();
-        all.extend(std::mem::take(&mut self.changed).into_iter().map(|(name, (content, _))| (name, content)));
+        let in_tree: Vec<&String> =
+            self.there.iter().filter(is_in_tree).map(|(name, _)| name).collect();
+        all.extend(
+            std::mem::take(&mut self.changed)
+                .into_iter()
+                .map(|(name, (content, _))| (name, content)),
+        );
         let mut all = Files::from(all);
         let sums = is_checked.then(|| all.add_sums()).transpose();
-        let sums =
-            sums.context("the tasks check their files, so all of them must be here; submit the job again")?;
+        let sums = sums.context(
+            "the tasks check their files, so all of them must be here; submit the job again",
+        )?;
         in_tree.iter().for_each(|name| _ = all.by_name.remove(*name));
         let tree = (!in_tree.is_empty()).then(|| (self.container.clone(), TREE_FILE.to_owned()));
-        Ok(NewFiles { container: all.send(client, tree).await.context("sending what has changed")?, sums })
+        Ok(NewFiles {
+            container: all.send(client, tree).await.context("sending what has changed")?,
+            sums,
+        })
     }
 
     /// Saves the origin for the retry too, so that it can be retried in turn.

@@ -1,6 +1,8 @@
-//! Decides whether the packages of a virtualenv's base Python travel with a job. They are often most of a snapshot. Blocking.
+//! Decides whether the packages of a virtualenv's base Python travel with a job. They are often
+//! most of a snapshot. Blocking.
 //!
-//! The virtualenv itself does not see them. So they stay here unless something else of the job leads to them.
+//! The virtualenv itself does not see them. So they stay here unless something else of the job
+//! leads to them.
 
 use super::environments::{self, entries, site_packages};
 use super::home;
@@ -27,14 +29,17 @@ pub fn paths_named_by(submission: &Submission, folder: &Path) -> Vec<PathBuf> {
 fn added_search_paths(environment: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for folder in site_packages(environment) {
-        for file in entries(folder.clone()).filter(|path| path.extension().is_some_and(|end| end == "pth")) {
+        for file in
+            entries(folder.clone()).filter(|path| path.extension().is_some_and(|end| end == "pth"))
+        {
             paths.extend(environments::read(&file).lines().map(|line| folder.join(line.trim())));
         }
     }
     paths
 }
 
-/// Returns the package folders of the Python at `prefix`, unless the `named` paths or the job's other folders lead to them.
+/// Returns the package folders of the Python at `prefix`, unless the `named` paths or the job's
+/// other folders lead to them.
 pub fn unused_packages(prefix: &Path, named: &[PathBuf], others: &[Scan]) -> Vec<PathBuf> {
     let packages: Vec<PathBuf> = site_packages(prefix).collect();
     let real = |path: &Path| path.canonicalize().ok();
@@ -42,14 +47,18 @@ pub fn unused_packages(prefix: &Path, named: &[PathBuf], others: &[Scan]) -> Vec
     let is_package = |path: &Path| real_packages.iter().any(|folder| path.starts_with(folder));
     let programs = real(&prefix.join("bin"));
 
-    // Resolve a program's folder and not the program, because the virtualenv's `python` is a link to the base's.
+    // Resolve a program's folder and not the program, because the virtualenv's `python` is a link
+    // to the base's.
     let is_named = named
         .iter()
         .filter_map(|path| real(if path.is_dir() { path } else { path.parent()? }))
         .any(|folder| is_package(&folder) || Some(&folder) == programs.as_ref());
     let is_linked = others.iter().any(|scan| {
         let searched = added_search_paths(&scan.root).into_iter().filter_map(|path| real(&path));
-        scan.links_out_of(others).map(|(_, target)| target).chain(searched).any(|path| is_package(&path))
+        scan.links_out_of(others)
+            .map(|(_, target)| target)
+            .chain(searched)
+            .any(|path| is_package(&path))
     });
 
     if is_named || is_linked { Vec::new() } else { packages }

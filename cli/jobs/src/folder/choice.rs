@@ -1,6 +1,7 @@
 //! Decides from the hosts' answers whether a job runs in place or in a snapshot. Pure.
 //!
-//! The choice holds for all tasks of the job. Otherwise one sweep could run two versions of the code.
+//! The choice holds for all tasks of the job. Otherwise one sweep could run two versions of the
+//! code.
 
 use lote_api::folder::{HostSight, Sights};
 use lote_api::submission::Submission;
@@ -18,7 +19,8 @@ pub enum Bring {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     InPlace,
-    /// The job runs in place, although on some hosts the path is a different folder. Earlier releases did the same.
+    /// The job runs in place, although on some hosts the path is a different folder. Earlier
+    /// releases did the same.
     InCopies,
     /// The job runs in place, only on the hosts that have the folder.
     WhereShared,
@@ -57,7 +59,8 @@ impl JobNeeds {
         }
     }
 
-    /// Whether the host is large enough for a task or one of its ranks, as far as its size is known.
+    /// Whether the host is large enough for a task or one of its ranks, as far as its size is
+    /// known.
     pub fn fits(&self, host: &HostSight) -> bool {
         let size = &host.size;
         let gpu_types = size.gpu_type.as_ref().zip(self.demand.gpu_type.as_ref());
@@ -80,7 +83,11 @@ impl JobNeeds {
     /// Chooses where the job runs. A snapshot works whatever a silent host would have said.
     pub fn choose(&self, sights: &Sights) -> Choice {
         let may_miss = |host: &HostSight| is_missing(host) || (is_silent(host) && self.fits(host));
-        if self.needs_snapshot(sights, may_miss) { Choice::Snapshot } else { without_snapshot(&sights.hosts) }
+        if self.needs_snapshot(sights, may_miss) {
+            Choice::Snapshot
+        } else {
+            without_snapshot(&sights.hosts)
+        }
     }
 
     /// Whether a missing answer decides the choice, or who writes the results back.
@@ -93,7 +100,8 @@ impl JobNeeds {
         if self.bring != Bring::Auto {
             return self.bring == Bring::Always;
         }
-        // The results of a dependency in a snapshot may reach the folder only after this job has started.
+        // The results of a dependency in a snapshot may reach the folder only after this job has
+        // started.
         if !sights.after.is_empty() {
             return true;
         }
@@ -102,7 +110,8 @@ impl JobNeeds {
         if !hosts().any(|host| shares(host) && !host.is_own) {
             return hosts().any(misses);
         }
-        // The folder is shared, so the job stays on the hosts that have it, unless those are too small.
+        // The folder is shared, so the job stays on the hosts that have it, unless those are too
+        // small.
         hosts().any(|host| misses(host) && self.fits(host))
             && !self.has_enough(hosts().filter(|host| shares(host)))
     }
@@ -132,7 +141,8 @@ mod tests {
 
     const SAME: Sight = Sight::Same { inode: 1, is_owner: true };
 
-    /// The submitting machine, and others with these answers. The first of those has one GPU, the second has two, and so on.
+    /// The submitting machine, and others with these answers. The first of those has one GPU, the
+    /// second has two, and so on.
     fn sights(others: &[Sight]) -> Sights {
         let host = |(sight, number): (&Sight, u8)| HostSight {
             key: HostKey(number.into()),
@@ -144,7 +154,10 @@ mod tests {
             mount_obstacle: None,
             size: HostSize { resources: Some(gpus(number)), ..HostSize::default() },
         };
-        Sights { hosts: [&SAME].into_iter().chain(others).zip(0..).map(host).collect(), ..Sights::default() }
+        Sights {
+            hosts: [&SAME].into_iter().chain(others).zip(0..).map(host).collect(),
+            ..Sights::default()
+        }
     }
 
     fn gpus(count: u8) -> Resources {
@@ -192,7 +205,11 @@ mod tests {
         for (others, expected) in
             [(&[Unknown][..], true), (&[SAME, Unknown], false), (&[Missing, Unknown], false)]
         {
-            assert_eq!(needs(Bring::Auto).depends_on_silent_hosts(&sights(others)), expected, "{others:?}");
+            assert_eq!(
+                needs(Bring::Auto).depends_on_silent_hosts(&sights(others)),
+                expected,
+                "{others:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the other folders that a project needs: its Python environments, their interpreters and their editable packages. Blocking.
+//! Finds the other folders that a project needs: its Python environments, their interpreters and
+//! their editable packages. Blocking.
 //!
 //! The search reads only an environment's own metadata, not scripts or imports.
 
@@ -38,7 +39,9 @@ pub fn active() -> Option<PathBuf> {
 
 /// Reads the start of a text file. A file that cannot be read as text counts as empty.
 pub fn read(path: &Path) -> String {
-    File::open(path).and_then(|file| std::io::read_to_string(file.take(TEXT_MAX))).unwrap_or_default()
+    File::open(path)
+        .and_then(|file| std::io::read_to_string(file.take(TEXT_MAX)))
+        .unwrap_or_default()
 }
 
 pub fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
@@ -47,7 +50,9 @@ pub fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
 
 /// The folders of an environment or a Python in which its packages are installed.
 pub fn site_packages(prefix: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(prefix.join("lib")).map(|library| library.join("site-packages")).filter(|folder| folder.is_dir())
+    entries(prefix.join("lib"))
+        .map(|library| library.join("site-packages"))
+        .filter(|folder| folder.is_dir())
 }
 
 /// The environment or Python that a program is part of, or else the program's own folder.
@@ -89,7 +94,8 @@ fn hops(path: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 impl Needs {
-    /// Adds a folder under its given path and under the targets of its symbolic links, because scripts in environments hold absolute paths.
+    /// Adds a folder under its given path and under the targets of its symbolic links, because
+    /// scripts in environments hold absolute paths.
     pub fn add(&mut self, folder: &Path, reason: &str) {
         self.whole.extend(folder.canonicalize());
         self.add_names(folder, reason);
@@ -110,8 +116,10 @@ impl Needs {
     }
 
     pub fn add_active(&mut self, project: &Path) {
-        for folder in
-            active().into_iter().chain([project.join(".venv")]).filter(|folder| is_python_environment(folder))
+        for folder in active()
+            .into_iter()
+            .chain([project.join(".venv")])
+            .filter(|folder| is_python_environment(folder))
         {
             self.add(&folder, "environment");
         }
@@ -134,7 +142,9 @@ impl Needs {
                 self.add(folder, &format!("has {name}"));
             }
             // A virtualenv that is sent brings as much of its Python as it needs.
-            if is_python_of_virtualenv(&hop) && self.folders.keys().any(|folder| hop.starts_with(folder)) {
+            if is_python_of_virtualenv(&hop)
+                && self.folders.keys().any(|folder| hop.starts_with(folder))
+            {
                 break;
             }
         }
@@ -147,7 +157,8 @@ impl Needs {
         let is_isolated = setting(&settings, "include-system-site-packages") == Some("false");
 
         let reason = format!("Python of {}", shown(virtualenv.file_name().unwrap_or_default()));
-        for program in hops(&python).chain(base).filter(|program| !program.starts_with(virtualenv)) {
+        for program in hops(&python).chain(base).filter(|program| !program.starts_with(virtualenv))
+        {
             match installation_of(&program) {
                 Some(folder) if is_isolated => self.add_names(folder, &reason),
                 Some(folder) => self.add(folder, &reason),
@@ -170,11 +181,15 @@ impl Needs {
         }
 
         let packages = site_packages(environment).flat_map(entries);
-        for package in packages.filter(|path| path.extension().is_some_and(|end| end == "dist-info")) {
+        for package in
+            packages.filter(|path| path.extension().is_some_and(|end| end == "dist-info"))
+        {
             let origin: serde_json::Value =
                 serde_json::from_str(&read(&package.join("direct_url.json"))).unwrap_or_default();
             let url = origin["url"].as_str().filter(|_| origin["dir_info"]["editable"] == true);
-            if let Some(source) = url.and_then(|url| reqwest::Url::parse(url).ok()?.to_file_path().ok()) {
+            if let Some(source) =
+                url.and_then(|url| reqwest::Url::parse(url).ok()?.to_file_path().ok())
+            {
                 self.add(&source, "editable");
             }
         }

@@ -1,4 +1,5 @@
-//! Remembers the hashes of a folder's files by their inodes and times, as git does, so that only changed files are read. Blocking.
+//! Remembers the hashes of a folder's files by their inodes and times, as git does, so that only
+//! changed files are read. Blocking.
 
 use lote_shared::clock;
 use lote_shared::folders::index::{BYTES_MAX, Content};
@@ -19,15 +20,19 @@ const RECENT_S: i64 = 2;
 pub type Stamp = (u64, u64, [i64; 4]);
 
 pub fn stamp(found: &Metadata) -> Stamp {
-    (found.ino(), found.len(), [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()])
+    (
+        found.ino(),
+        found.len(),
+        [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()],
+    )
 }
 
 pub fn is_recent(found: &Metadata) -> bool {
     (clock::wall().0 / 1_000).cast_signed() - found.ctime() <= RECENT_S
 }
 
-/// The hash cache of a folder. Its lock excludes the user's other commands that send the same folder. If the cache is not writable, all
-/// files are read each time.
+/// The hash cache of a folder. Its lock excludes the user's other commands that send the same
+/// folder. If the cache is not writable, all files are read each time.
 pub struct Hashes {
     file: Option<File>,
     known: BTreeMap<Stamp, Content>,
@@ -35,17 +40,24 @@ pub struct Hashes {
 }
 
 fn path_for(folder: &Path) -> Option<PathBuf> {
-    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let named =
+        std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let cache = named.or_else(|| Some(super::home()?.join(".cache")))?;
-    Some(cache.join("lote/folders").join(blake3::hash(folder.as_os_str().as_bytes()).to_hex().as_str()))
+    Some(
+        cache
+            .join("lote/folders")
+            .join(blake3::hash(folder.as_os_str().as_bytes()).to_hex().as_str()),
+    )
 }
 
-/// Whether a hash cache exists for this folder, which shows that the user has sent the folder from this machine.
+/// Whether a hash cache exists for this folder, which shows that the user has sent the folder from
+/// this machine.
 pub fn are_kept(folder: &Path) -> bool {
     path_for(folder).is_some_and(|path| path.exists())
 }
 
-/// Removes the cache of a folder that will not be sent again. A cache that stays is removed when it has become the oldest.
+/// Removes the cache of a folder that will not be sent again. A cache that stays is removed when it
+/// has become the oldest.
 pub fn forget(folder: &Path) {
     if let Some(path) = path_for(folder) {
         let _ = fs::remove_file(path);
@@ -74,7 +86,8 @@ impl Hashes {
         let file = path_for(folder).and_then(|path| open(&path));
         let mut bytes = Vec::new();
         file.iter().for_each(|file| _ = file.take(BYTES_MAX).read_to_end(&mut bytes));
-        let sound = bytes.split_first_chunk::<32>().filter(|(sum, rest)| blake3::hash(rest) == **sum);
+        let sound =
+            bytes.split_first_chunk::<32>().filter(|(sum, rest)| blake3::hash(rest) == **sum);
         let known = sound.and_then(|(_, rest)| codec::decode(VERSION, rest, BYTES_MAX).ok());
         Hashes { file, known: known.unwrap_or_default(), used: BTreeMap::new() }
     }
@@ -94,9 +107,9 @@ impl Hashes {
         if let Some(file) = self.file.as_ref().filter(|_| self.used != self.known)
             && let Ok(bytes) = codec::encode_within(VERSION, &self.used, BYTES_MAX)
         {
-            let _ = file
-                .set_len(0)
-                .and_then(|()| file.write_all_at(&[blake3::hash(&bytes).as_bytes(), &bytes[..]].concat(), 0));
+            let _ = file.set_len(0).and_then(|()| {
+                file.write_all_at(&[blake3::hash(&bytes).as_bytes(), &bytes[..]].concat(), 0)
+            });
         }
         self.known = std::mem::take(&mut self.used);
     }

@@ -38,7 +38,9 @@ pub async fn ask_hosts(
 
     // A lost host counts only if the job has to wait for it.
     if !needs.has_enough(sights.hosts.iter()) {
-        sights.hosts.extend(sights.lost.drain(..).filter(|host| is_silent(host) && needs.fits(host)));
+        sights
+            .hosts
+            .extend(sights.lost.drain(..).filter(|host| is_silent(host) && needs.fits(host)));
     }
     Ok(sights)
 }
@@ -81,7 +83,12 @@ pub async fn ask_coordinator(client: &Client, pool: &str) -> anyhow::Result<Sigh
 }
 
 /// An older coordinator lacks the route, which yields an empty answer.
-async fn post(client: &Client, person: Option<&Person>, path: &str, look: &Look) -> anyhow::Result<Sights> {
+async fn post(
+    client: &Client,
+    person: Option<&Person>,
+    path: &str,
+    look: &Look,
+) -> anyhow::Result<Sights> {
     let body = person::vouched_body(person, look).await?;
     match outage::repeating(|| client.post_repeatable(path, &body)).await {
         Err(error) if NO_ROUTE.contains(&code_of(&error)) => Ok(Sights::default()),

@@ -1,8 +1,8 @@
-//! Makes sure that a job's results are in the submitter's folder, and reports them. Used by `lote job pull` and by every command that waits
-//! for a job.
+//! Makes sure that a job's results are in the submitter's folder, and reports them. Used by
+//! `lote job pull` and by every command that waits for a job.
 //!
-//! If this machine's worker copies the results into the folder, the command only waits for the worker. A second writer could restore a file
-//! that the user has deleted in between.
+//! If this machine's worker copies the results into the folder, the command only waits for the
+//! worker. A second writer could restore a file that the user has deleted in between.
 
 use super::{is_own, sent, shown};
 use anyhow::{Context, bail, ensure};
@@ -58,7 +58,8 @@ pub async fn main(Pull { job, to, restore, discard, common }: &Pull) -> anyhow::
     let job = &named.id.clone();
     ensure!(
         !named.listed.runs.is_empty(),
-        "the folder of job `{job}` did not come along; `lote job collect` fetches files from tasks' own folders"
+        "the folder of job `{job}` did not come along; `lote job collect` fetches files from \
+         tasks' own folders"
     );
     if *discard {
         named.discard(&client).await?;
@@ -75,15 +76,22 @@ pub async fn main(Pull { job, to, restore, discard, common }: &Pull) -> anyhow::
     let (sum, missing) = if restore.is_empty() {
         pull(&client, named, to.as_deref()).await?
     } else {
-        let snapshot =
-            named.listed.snapshot.as_ref().with_context(|| format!("job `{job}` has no snapshot"))?;
+        let snapshot = named
+            .listed
+            .snapshot
+            .as_ref()
+            .with_context(|| format!("job `{job}` has no snapshot"))?;
         let (folder, target) = named.destination(to.as_deref())?;
         (sent::restore(&client, snapshot, restore, (folder, target)).await?, None)
     };
 
     let lines: Vec<String> =
         [sum.summary(), sum.differences()].concat().iter().map(|line| one_line(line)).collect();
-    let text = if lines.is_empty() { format!("job {job} has no stored results") } else { lines.join("\n") };
+    let text = if lines.is_empty() {
+        format!("job {job} has no stored results")
+    } else {
+        lines.join("\n")
+    };
     output::say(common.output, &json!(sum), &text)?;
     check_whole(job, missing)
 }
@@ -111,8 +119,8 @@ pub(super) async fn snapshot_of(client: &Client, job: &str) -> anyhow::Result<Op
     Ok(if found.is_callers { found.snapshot } else { None })
 }
 
-/// Pulls the results of all runs, and says why some are missing. If `named` is a retry, the totals count only its own results and the
-/// results that this call writes.
+/// Pulls the results of all runs, and says why some are missing. If `named` is a retry, the totals
+/// count only its own results and the results that this call writes.
 async fn pull(
     client: &Client,
     named: RunResults,
@@ -170,7 +178,9 @@ impl RunResults {
             Ok(id) => id,
             // A deleted job's results keep its number.
             Err(error) => {
-                let Ok(number) = word.trim_start_matches('@').parse::<u32>() else { return Err(error) };
+                let Ok(number) = word.trim_start_matches('@').parse::<u32>() else {
+                    return Err(error);
+                };
                 let number = number.to_string();
                 return RunResults::list(client, &number, deleted_results_path(&number))
                     .await
@@ -180,8 +190,10 @@ impl RunResults {
 
         match RunResults::list(client, id, results_path(&part(id))).await {
             Err(error) if code_of(&error) == "JobNotFound" => {
-                let of_deleted_job = RunResults::list(client, id, deleted_results_path(&part(id))).await;
-                of_deleted_job.map_err(|other| if is_hidden_or_missing(&other) { error } else { other })
+                let of_deleted_job =
+                    RunResults::list(client, id, deleted_results_path(&part(id))).await;
+                of_deleted_job
+                    .map_err(|other| if is_hidden_or_missing(&other) { error } else { other })
             }
             found => found,
         }
@@ -210,19 +222,26 @@ impl RunResults {
         Ok(())
     }
 
-    fn destination<'a>(&'a self, to: Option<&'a Path>) -> anyhow::Result<(&'a Path, DeliveryTarget)> {
+    fn destination<'a>(
+        &'a self,
+        to: Option<&'a Path>,
+    ) -> anyhow::Result<(&'a Path, DeliveryTarget)> {
         let job = &self.id;
-        let target = DeliveryTarget { job: JobId::new(job)?, identity: None, home: None, now: clock::wall() };
+        let target = DeliveryTarget {
+            job: JobId::new(job)?,
+            identity: None,
+            home: None,
+            now: clock::wall(),
+        };
         if let Some(to) = to {
             return Ok((to, target));
         }
 
         let remedy = format!("`lote job pull {job} --to FOLDER` fetches them");
-        let snapshot = self
-            .listed
-            .snapshot
-            .as_ref()
-            .with_context(|| format!("job `{job}` is deleted, and has left results; {remedy}"))?;
+        let snapshot =
+            self.listed.snapshot.as_ref().with_context(|| {
+                format!("job `{job}` is deleted, and has left results; {remedy}")
+            })?;
         let folder = &snapshot.folder.path;
         ensure!(
             self.listed.is_callers && is_own(snapshot, folder),
@@ -230,7 +249,8 @@ impl RunResults {
             shown(folder)
         );
 
-        // A coordinator of release 7732dae does not say who wrote a result, which the record of deliveries needs.
+        // A coordinator of release 7732dae does not say who wrote a result, which the record of
+        // deliveries needs.
         let has_origins = self.listed.results.iter().all(|result| result.origin.is_some());
         let home = if has_origins { snapshot.home.clone() } else { None };
         Ok((Path::new(folder), DeliveryTarget { identity: snapshot.identity, home, ..target }))
@@ -263,7 +283,8 @@ impl RunResults {
         Ok(sum)
     }
 
-    /// Downloads results into `folder`. An operator's copy is not recorded as the delivery, so the results still reach their owner's folder.
+    /// Downloads results into `folder`. An operator's copy is not recorded as the delivery, so the
+    /// results still reach their owner's folder.
     async fn write(
         &self,
         client: &Client,
@@ -285,7 +306,8 @@ impl RunResults {
             let tree = tempfile::tempfile_in(folder).with_context(|| shown(folder))?;
             client.get_after(&path, &mut 0, &mut SparseWriter(&tree)).await?;
 
-            let origin = result.origin.clone().unwrap_or_else(|| unknown_origin(result.task.clone()));
+            let origin =
+                result.origin.clone().unwrap_or_else(|| unknown_origin(result.task.clone()));
             let delivery = destination.write(tree, &origin)?;
             if self.listed.is_callers && result.delivery.is_none() {
                 destination.sync()?;

@@ -1,4 +1,5 @@
-//! Decides which entries of a folder stay on this machine: those that a `.loteignore` names, keys, and Lote's own files. Blocking.
+//! Decides which entries of a folder stay on this machine: those that a `.loteignore` names, keys,
+//! and Lote's own files. Blocking.
 
 use super::{environments, shown};
 use anyhow::Context;
@@ -34,7 +35,8 @@ pub struct IgnoreRules {
 struct IgnoreFile {
     folder: PathBuf,
     all_lines: Gitignore,
-    /// The lines that spell out a private name. Only these can send it, so that `!src/**` sends no keys.
+    /// The lines that spell out a private name. Only these can send it, so that `!src/**` sends no
+    /// keys.
     private_lines: Gitignore,
 }
 
@@ -78,7 +80,10 @@ impl IgnoreRules {
 
         match is_wanted_by(|file| &file.all_lines) {
             Some(false) => Some(Exclusion::Ignored),
-            None if is_top_folder && CONDA_STORES.contains(&name) && environments::is_conda(&self.root) => {
+            None if is_top_folder
+                && CONDA_STORES.contains(&name)
+                && environments::is_conda(&self.root) =>
+            {
                 Some(Exclusion::Internal)
             }
             _ => None,
@@ -92,7 +97,8 @@ impl IgnoreFile {
         let mut private_lines = GitignoreBuilder::new(folder);
         for line in text.split(['\r', '\n']).map(str::trim_start) {
             let (sign, pattern) = line.split_at(usize::from(line.starts_with('!')));
-            // Read `./data` as `/data`: in git it matches nothing, so a secret could be sent by mistake.
+            // Read `./data` as `/data`: in git it matches nothing, so a secret could be sent by
+            // mistake.
             let pattern = if pattern.starts_with("./") { &pattern[1..] } else { pattern };
             let line = format!("{sign}{pattern}");
 

@@ -1,4 +1,5 @@
-//! Lists the files of a folder that are sent with a job: for a snapshot, for `--folder` and for `--file`. Blocking.
+//! Lists the files of a folder that are sent with a job: for a snapshot, for `--folder` and for
+//! `--file`. Blocking.
 
 use super::rules::{Exclusion, IGNORE_FILE, IgnoreRules};
 use super::{home, shown, some_of};
@@ -25,7 +26,8 @@ const USUAL_FILES_MAX: usize = 100_000;
 pub enum Purpose {
     /// Keeps links as links, obeys the [`IgnoreRules`], and lists Python environments apart.
     Snapshot,
-    /// For `--folder` and `--file`. Follows links, and only warns of what the [`IgnoreRules`] exclude.
+    /// For `--folder` and `--file`. Follows links, and only warns of what the [`IgnoreRules`]
+    /// exclude.
     Copy,
 }
 
@@ -58,8 +60,9 @@ pub fn check(folder: &Path) -> anyhow::Result<()> {
     let real = folder.canonicalize().with_context(|| shown(folder))?;
     let name = shown(folder);
     ensure!(real.is_dir(), "{name} is no folder; name the folder that has it");
-    let holds_home =
-        home().and_then(|home| home.canonicalize().ok()).is_some_and(|home| home.starts_with(&real));
+    let holds_home = home()
+        .and_then(|home| home.canonicalize().ok())
+        .is_some_and(|home| home.starts_with(&real));
     ensure!(!holds_home, "{name} has your whole home folder; change to a project's folder");
     ensure!(
         may_travel(folder) && may_travel(&real),
@@ -73,7 +76,8 @@ pub fn check(folder: &Path) -> anyhow::Result<()> {
     secrets::check_folder(folder, "change to a project's folder")
 }
 
-/// Whether the walk failed at a file that has just been deleted, or at a link that dangles or leads in a circle.
+/// Whether the walk failed at a file that has just been deleted, or at a link that dangles or leads
+/// in a circle.
 fn leads_nowhere(error: &walkdir::Error) -> bool {
     error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound)
         || error.loop_ancestor().is_some()
@@ -103,11 +107,13 @@ impl Scan {
         let mut rules = IgnoreRules::new(root);
         scan.read_rules(&mut rules, root)?;
 
-        let mut walk = WalkDir::new(root).follow_links(purpose == Purpose::Copy).min_depth(1).into_iter();
+        let mut walk =
+            WalkDir::new(root).follow_links(purpose == Purpose::Copy).min_depth(1).into_iter();
         while let Some(entry) = walk.next() {
             let (found, entry) = match entry.and_then(|entry| Ok((entry.metadata()?, entry))) {
                 Err(error) if leads_nowhere(&error) => continue,
-                listed => listed.with_context(|| format!("a file cannot be read; {}", purpose.remedy()))?,
+                listed => listed
+                    .with_context(|| format!("a file cannot be read; {}", purpose.remedy()))?,
             };
             if !scan.admit(&entry, &rules) {
                 if entry.file_type().is_dir() {
@@ -178,8 +184,12 @@ impl Scan {
             (Exclusion::Private, "these may hold keys, and are sent too"),
             (Exclusion::Ignored, ".loteignore applies only to snapshots, so these are sent too"),
         ] {
-            let mut paths: Vec<_> =
-                self.excludable.iter().filter(|(_, why)| *why == kind).map(|(path, _)| path).collect();
+            let mut paths: Vec<_> = self
+                .excludable
+                .iter()
+                .filter(|(_, why)| *why == kind)
+                .map(|(path, _)| path)
+                .collect();
             paths.sort();
             paths.dedup_by(|inner, outer| inner.starts_with(outer));
             if !paths.is_empty() {
@@ -207,28 +217,35 @@ impl Scan {
         }
         let mut parts = BTreeMap::<&[u8], (u64, u64)>::new();
         for (path, found) in &self.files {
-            let part = parts.entry(path.split(|byte| *byte == b'/').next().unwrap_or_default()).or_default();
+            let part = parts
+                .entry(path.split(|byte| *byte == b'/').next().unwrap_or_default())
+                .or_default();
             *part = (part.0 + found.len(), part.1 + 1);
         }
         let mut parts: Vec<_> = parts.into_iter().collect();
         parts.sort_by_key(|(_, (size, files))| {
             std::cmp::Reverse(if bytes > USUAL_BYTES_MAX { *size } else { *files })
         });
-        let largest = some_of(
-            parts
-                .iter()
-                .take(3)
-                .map(|(name, (size, _))| format!("{} ({})", shown(as_path(name)), DecimalBytes(*size))),
-        );
+        let largest = some_of(parts.iter().take(3).map(|(name, (size, _))| {
+            format!("{} ({})", shown(as_path(name)), DecimalBytes(*size))
+        }));
         bail!(
-            "it has {count} files of {}, most in {largest}; name data in {IGNORE_FILE}, or send all with `--bring always` or LOTE_BRING=always",
+            "it has {count} files of {}, most in {largest}; name data in {IGNORE_FILE}, or send \
+             all with `--bring always` or LOTE_BRING=always",
             DecimalBytes(bytes)
         )
     }
 
     /// The links whose targets none of these scans sends, each with its target.
-    pub fn links_out_of<'a>(&'a self, scans: &'a [Scan]) -> impl Iterator<Item = (&'a Path, PathBuf)> {
-        let links = self.files.iter().filter(|(_, found)| found.is_symlink()).map(|(path, _)| as_path(path));
+    pub fn links_out_of<'a>(
+        &'a self,
+        scans: &'a [Scan],
+    ) -> impl Iterator<Item = (&'a Path, PathBuf)> {
+        let links = self
+            .files
+            .iter()
+            .filter(|(_, found)| found.is_symlink())
+            .map(|(path, _)| as_path(path));
         links
             .filter_map(|link| Some((link, self.root.join(link).canonicalize().ok()?)))
             .filter(|(_, target)| may_travel(target) && !scans.iter().any(|scan| scan.has(target)))

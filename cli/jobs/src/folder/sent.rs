@@ -1,4 +1,5 @@
-//! Reads a job's snapshot back from the cluster's storage: its indexes, and the files for `lote job pull --restore`.
+//! Reads a job's snapshot back from the cluster's storage: its indexes, and the files for
+//! `lote job pull --restore`.
 
 use super::environments::site_packages;
 use super::shown;
@@ -25,20 +26,30 @@ pub async fn index(client: &Client, snapshot: &Snapshot) -> anyhow::Result<Optio
 }
 
 /// Whether a tree is a Python that was sent without its packages.
-pub async fn lacks_packages(client: &Client, container: &str, tree: &SentTree) -> anyhow::Result<bool> {
+pub async fn lacks_packages(
+    client: &Client,
+    container: &str,
+    tree: &SentTree,
+) -> anyhow::Result<bool> {
     let Some(packages) =
         site_packages(Path::new(&tree.path)).find(|folder| folder.with_file_name("os.py").exists())
     else {
         return Ok(false);
     };
     let packages = packages.canonicalize()?;
-    let Ok(below) = packages.strip_prefix(Path::new(&tree.path).canonicalize()?) else { return Ok(false) };
+    let Ok(below) = packages.strip_prefix(Path::new(&tree.path).canonicalize()?) else {
+        return Ok(false);
+    };
 
     let index = index_of_tree(client, container, tree).await?;
     Ok(index.is_some_and(|index| index.get(below.as_os_str().as_bytes()).is_none()))
 }
 
-async fn index_of_tree(client: &Client, container: &str, tree: &SentTree) -> anyhow::Result<Option<Index>> {
+async fn index_of_tree(
+    client: &Client,
+    container: &str,
+    tree: &SentTree,
+) -> anyhow::Result<Option<Index>> {
     let blob = (container, tree.id.as_str());
     let listed = client.blobs_from(container, &tree.id).await?.unwrap_or_default();
     let Some(end) = listed.get(&tree.id).and_then(|(length, _)| length.checked_sub(8)) else {
@@ -57,7 +68,8 @@ async fn index_of_tree(client: &Client, container: &str, tree: &SentTree) -> any
     Ok(Some(Index::decode(&bytes)?))
 }
 
-/// Writes files of the snapshot into `folder`. `paths` are absolute, or relative to the job's folder.
+/// Writes files of the snapshot into `folder`. `paths` are absolute, or relative to the job's
+/// folder.
 pub async fn restore(
     client: &Client,
     snapshot: &Snapshot,

@@ -1,5 +1,5 @@
-//! Takes the snapshot of a project: lists the project's folder and the other folders that it needs, and uploads each as a tree (a packed
-//! folder).
+//! Takes the snapshot of a project: lists the project's folder and the other folders that it needs,
+//! and uploads each as a tree (a packed folder).
 
 use super::environments::{self, Needs};
 use super::rules::IGNORE_FILE;
@@ -21,8 +21,8 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// Lists the folders of a snapshot. With `is_limited`, refuses large folders unless they are environments or the user named them.
-    /// `named` are the paths that the job mentions. Blocking.
+    /// Lists the folders of a snapshot. With `is_limited`, refuses large folders unless they are
+    /// environments or the user named them. `named` are the paths that the job mentions. Blocking.
     pub fn of(
         folder: &Path,
         with: &[PathBuf],
@@ -56,9 +56,12 @@ impl Listed {
         let mut paths: Vec<&PathBuf> = needs.folders.keys().collect();
         paths.sort_by_cached_key(|path| needs.is_only_interpreter(path));
         for path in paths {
-            // The innermost scanned folder that contains this path may already include the path, or may have left it out on purpose.
-            let outer =
-                scans.iter().filter(|scan| path.starts_with(&scan.root)).max_by_key(|scan| &scan.root);
+            // The innermost scanned folder that contains this path may already include the path, or
+            // may have left it out on purpose.
+            let outer = scans
+                .iter()
+                .filter(|scan| path.starts_with(&scan.root))
+                .max_by_key(|scan| &scan.root);
             if outer.is_none_or(|outer| {
                 !outer.has(path) && (with.contains(path) || outer.root != *folder)
                     || outer.environments.contains(path)
@@ -102,23 +105,29 @@ impl Listed {
             Some("uv") => Some(".venv"),
             program => program.filter(|program| program.contains('/')),
         };
-        let needed =
-            environments::active().into_iter().chain(of_program.map(|name| self.folder().join(name)));
+        let needed = environments::active()
+            .into_iter()
+            .chain(of_program.map(|name| self.folder().join(name)));
         let is_left_out = |path: &PathBuf| {
-            path.starts_with(self.folder()) && path.exists() && !self.scans.iter().any(|scan| scan.has(path))
+            path.starts_with(self.folder())
+                && path.exists()
+                && !self.scans.iter().any(|scan| scan.has(path))
         };
         if let Some(path) = needed.map(|path| environments::tidy(&path)).find(is_left_out) {
             warnings.push(format!(
-                "{IGNORE_FILE} leaves out {}, so tasks cannot use it; remove its pattern to send it",
+                "{IGNORE_FILE} leaves out {}, so tasks cannot use it; remove its pattern to send \
+                 it",
                 shown(path)
             ));
         }
 
-        let dangling = self.scans[0].links_out_of(&self.scans).filter(|(_, target)| self.covers(target));
+        let dangling =
+            self.scans[0].links_out_of(&self.scans).filter(|(_, target)| self.covers(target));
         let dangling = some_of(dangling.map(|(link, _)| shown(link)));
         if !dangling.is_empty() {
             warnings.push(format!(
-                "these links lead to files that are left out: {dangling}; a line such as `!.git` in {IGNORE_FILE} sends a folder"
+                "these links lead to files that are left out: {dangling}; a line such as `!.git` \
+                 in {IGNORE_FILE} sends a folder"
             ));
         }
         warnings
@@ -126,7 +135,8 @@ impl Listed {
 
     /// Names the links that lead out of the snapshot, and what helps. Empty if there are none.
     fn outward_links(&self) -> String {
-        let outward = self.scans[0].links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
+        let outward =
+            self.scans[0].links_out_of(&self.scans).filter(|(_, target)| !self.covers(target));
         let (links, targets): (Vec<_>, Vec<_>) = outward.unzip();
         if links.is_empty() {
             return String::new();
@@ -138,8 +148,13 @@ impl Listed {
         )
     }
 
-    /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user what was sent.
-    pub async fn send(self, client: &Client, sights: &Sights) -> anyhow::Result<(Snapshot, String)> {
+    /// Uploads the folders. Returns the snapshot, and the end of a sentence that tells the user
+    /// what was sent.
+    pub async fn send(
+        self,
+        client: &Client,
+        sights: &Sights,
+    ) -> anyhow::Result<(Snapshot, String)> {
         let outward_links = self.outward_links();
         let Listed { scans, needs } = self;
         let container = sights.container.as_deref().context("the cluster is not upgraded yet")?;
@@ -150,7 +165,8 @@ impl Listed {
         let lists = [
             ("with it", others.collect::<Vec<_>>().join(", ")),
             (
-                "these links lead outside, so results written through them do not come back in place",
+                "these links lead outside, so results written through them do not come back in \
+                 place",
                 outward_links,
             ),
         ];

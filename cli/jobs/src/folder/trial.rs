@@ -1,4 +1,5 @@
-//! A temporary folder that travels like a project, for `lote doctor`. Unlike a project it takes no environment along, and leaves no records.
+//! A temporary folder that travels like a project, for `lote doctor`. Unlike a project it takes no
+//! environment along, and leaves no records.
 
 use super::snapshot::Listed;
 use super::{hashes, look, scan, upload};
@@ -25,15 +26,23 @@ pub async fn look_at(
     job: &Submission,
     folder: &Path,
 ) -> anyhow::Result<Sights> {
-    look::ask_patiently(client, person, job, folder.to_str().context("the folder's name is not UTF-8")?).await
+    look::ask_patiently(
+        client,
+        person,
+        job,
+        folder.to_str().context("the folder's name is not UTF-8")?,
+    )
+    .await
 }
 
 impl TrialFolder {
-    /// Prefers the current folder as the parent, so that results are written to the file system of the user's projects.
+    /// Prefers the current folder as the parent, so that results are written to the file system of
+    /// the user's projects.
     pub fn create() -> anyhow::Result<TrialFolder> {
         let create_in = |parent: PathBuf| {
-            let folder =
-                tempfile::Builder::new().prefix(".lote-doctor-").tempdir_in(parent.canonicalize()?)?;
+            let folder = tempfile::Builder::new()
+                .prefix(".lote-doctor-")
+                .tempdir_in(parent.canonicalize()?)?;
             scan::check(folder.path()).map(|()| folder)
         };
         let folder = create_in(".".into())
@@ -68,7 +77,8 @@ impl TrialFolder {
         Ok(())
     }
 
-    /// Removes the folder, its snapshot, and the results that did not come back. Delete the job first.
+    /// Removes the folder, its snapshot, and the results that did not come back. Delete the job
+    /// first.
     pub async fn remove(self, client: &Client, job: &str) -> anyhow::Result<()> {
         if let Some(container) = &self.container {
             unless_missing(client.delete(&deleted_results_path(job)).await)?;

@@ -1,6 +1,8 @@
-//! Uploads a folder as a tree: one blob with the folder's files and an index. For later versions, uploads only the changed blocks.
+//! Uploads a folder as a tree: one blob with the folder's files and an index. For later versions,
+//! uploads only the changed blocks.
 //!
-//! Each folder has a working blob, whose committed blocks the next version reuses. A tree is a copy of that blob, named by the tree's id.
+//! Each folder has a working blob, whose committed blocks the next version reuses. A tree is a copy
+//! of that blob, named by the tree's id.
 
 use super::hashes::{self, Hashes};
 use super::scan::Scan;
@@ -23,9 +25,11 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Small files share blocks of about this size. Block boundaries depend on the hashes of paths, so editing a file moves no boundary.
+/// Small files share blocks of about this size. Block boundaries depend on the hashes of paths, so
+/// editing a file moves no boundary.
 const PACK_MEAN: u64 = 512 << 10;
-/// The mean size of the parts into which a changed block is split, and the most blocks that are split.
+/// The mean size of the parts into which a changed block is split, and the most blocks that are
+/// split.
 const SPLIT_MEAN: u64 = 128 << 10;
 const SPLIT_BLOCKS_MAX: usize = 8;
 const BLOCK_MAX: u64 = 8 << 20;
@@ -92,7 +96,8 @@ impl Block<'_> {
     }
 }
 
-/// Reads a range of a file, and fails if the file has changed since it was hashed. Appended data, as in a log, is allowed.
+/// Reads a range of a file, and fails if the file has changed since it was hashed. Appended data,
+/// as in a log, is allowed.
 fn read_piece(scan: &Scan, (entry, range): &Piece) -> io::Result<Vec<u8>> {
     let path = scan.root.join(as_path(&entry.path));
     let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -101,8 +106,8 @@ fn read_piece(scan: &Scan, (entry, range): &Piece) -> io::Result<Vec<u8>> {
         if bytes.len() as u64 == entry.length() {
             return Ok(Some(Content::of_file(&bytes[..])?) == entry.content);
         }
-        let is_untouched =
-            scan.files.get(&entry.path).map(hashes::stamp) == Some(hashes::stamp(&file.metadata()?));
+        let is_untouched = scan.files.get(&entry.path).map(hashes::stamp)
+            == Some(hashes::stamp(&file.metadata()?));
         Ok(is_untouched || Some(Content::of_file(file.take(entry.length()))?) == entry.content)
     });
     match is_same {
@@ -125,7 +130,8 @@ fn blocks<'a>(index: &'a Index, ending: &'a [u8]) -> Vec<Block<'a>> {
     blocks
 }
 
-/// Groups pieces into blocks of about `mean` bytes. Only a block of one piece has more than twice that.
+/// Groups pieces into blocks of about `mean` bytes. Only a block of one piece has more than twice
+/// that.
 fn packs<'a>(pieces: impl Iterator<Item = Piece<'a>>, mean: u64) -> Vec<Block<'a>> {
     let mut packs: Vec<Vec<Piece>> = Vec::new();
     let mut room = 0;
@@ -146,8 +152,8 @@ fn packs<'a>(pieces: impl Iterator<Item = Piece<'a>>, mean: u64) -> Vec<Block<'a
     packs.into_iter().map(Block::Files).collect()
 }
 
-/// Splits the changed blocks, if they are few. The same place tends to change again, as when the results of a sweep arrive, and each
-/// version then stores less of the files around it.
+/// Splits the changed blocks, if they are few. The same place tends to change again, as when the
+/// results of a sweep arrive, and each version then stores less of the files around it.
 fn split_changed<'a>(blocks: Vec<Block<'a>>, stored: &BTreeSet<String>) -> Vec<Block<'a>> {
     let mut parts = Vec::new();
     let mut changed = 0;
@@ -192,7 +198,8 @@ fn index_of(scan: &Scan, hashes: &mut Hashes, mode: Option<u32>) -> anyhow::Resu
     Ok(index)
 }
 
-/// Uploads the folder. `mode` overrides the mode of each file. Reading blocks the thread, since the command has no other work.
+/// Uploads the folder. `mode` overrides the mode of each file. Reading blocks the thread, since the
+/// command has no other work.
 pub async fn send(
     client: &Client,
     container: &str,
@@ -202,13 +209,16 @@ pub async fn send(
     let mut hashes = Hashes::of(&scan.root);
     let mut tries = 1;
     let may_pass = |error: &anyhow::Error| {
-        let has_changed =
-            error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::Interrupted);
+        let has_changed = error
+            .downcast_ref::<io::Error>()
+            .is_some_and(|error| error.kind() == ErrorKind::Interrupted);
         has_changed || is_passing(error) || OVERTAKEN.contains(&code_of(error))
     };
     loop {
         match send_once(client, container, &scan, &index_of(&scan, &mut hashes, mode)?).await {
-            Err(error) if tries < TRIES && may_pass(&error) => tokio::time::sleep(PAUSE * tries).await,
+            Err(error) if tries < TRIES && may_pass(&error) => {
+                tokio::time::sleep(PAUSE * tries).await
+            }
             sent => return sent,
         }
         tries += 1;
@@ -220,10 +230,16 @@ pub async fn send(
 
 /// The blob that keeps the blocks of a folder's last upload from this machine.
 pub(super) fn working_blob(folder: &Path) -> String {
-    blake3::hash(format!("{} {folder:?}", machine::with_name(&machine::hash())).as_bytes()).to_string()
+    blake3::hash(format!("{} {folder:?}", machine::with_name(&machine::hash())).as_bytes())
+        .to_string()
 }
 
-async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index) -> anyhow::Result<Sent> {
+async fn send_once(
+    client: &Client,
+    container: &str,
+    scan: &Scan,
+    index: &Index,
+) -> anyhow::Result<Sent> {
     let (ending, id) = archive::ending(index)?;
     let bytes = index.length() + ending.len() as u64;
     match client.blobs_from(container, &id).await? {
@@ -238,23 +254,28 @@ async fn send_once(client: &Client, container: &str, scan: &Scan, index: &Index)
     let missing: BTreeMap<&String, &Block> =
         ids.iter().zip(&blocks).filter(|(id, _)| !stored.contains(*id)).collect();
     let new_bytes = missing.values().map(|block| block.length()).sum();
-    let bar = &ProgressBar::new(new_bytes)
-        .with_style(ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes} sent")?);
+    let bar = &ProgressBar::new(new_bytes).with_style(ProgressStyle::with_template(
+        "{bar:40} {binary_bytes} of {binary_total_bytes} sent",
+    )?);
 
-    // After a failure, let the blocks on their way arrive, so that none is staged after the upload is discarded.
+    // After a failure, let the blocks on their way arrive, so that none is staged after the upload
+    // is discarded.
     let failure = OnceLock::new();
     let unsent = stream::iter(missing.into_iter().take_while(|_| failure.get().is_none()));
-    let put =
-        async |id: &str, block: &Block<'_>| client.put_block(container, working, id, block.read(scan)?).await;
-    let sent = unsent.for_each_concurrent(AT_ONCE, async |(id, block)| match put(id, block).await {
-        Ok(()) => bar.inc(block.length()),
-        Err(error) => _ = failure.set(error),
-    });
+    let put = async |id: &str, block: &Block<'_>| {
+        client.put_block(container, working, id, block.read(scan)?).await
+    };
+    let sent =
+        unsent.for_each_concurrent(AT_ONCE, async |(id, block)| match put(id, block).await {
+            Ok(()) => bar.inc(block.length()),
+            Err(error) => _ = failure.set(error),
+        });
     sent.await;
     bar.finish_and_clear();
     if let Some(error) = failure.into_inner() {
         if code_of(&error) == OVER_THE_LIMIT {
-            // Drop the staged blocks, which would take the room that results need. If this fails, the cluster drops them later.
+            // Drop the staged blocks, which would take the room that results need. If this fails,
+            // the cluster drops them later.
             let _ = client.put_blob(container, working, Vec::new()).await;
         }
         return Err(error);
@@ -274,7 +295,13 @@ pub async fn index_in(
     let last = async |count: u64| {
         let mut bytes = Vec::new();
         client
-            .get_blob_after(container, name, length.saturating_sub(count), &mut bytes, &ProgressBar::hidden())
+            .get_blob_after(
+                container,
+                name,
+                length.saturating_sub(count),
+                &mut bytes,
+                &ProgressBar::hidden(),
+            )
             .await?;
         let size = u64::from_le_bytes(*bytes.last_chunk().context("the blob is no tree")?);
         bytes.truncate(bytes.len() - 8);
@@ -302,8 +329,11 @@ mod tests {
             for round in 0..3 {
                 index.entries.insert(place, file(format!("result-{place}-{round}"), 10));
                 let all = split_changed(blocks(&index, &[]), &stored);
-                let new: u64 =
-                    all.iter().filter(|block| !stored.contains(&block.id())).map(Block::length).sum();
+                let new: u64 = all
+                    .iter()
+                    .filter(|block| !stored.contains(&block.id()))
+                    .map(Block::length)
+                    .sum();
 
                 assert_eq!(all.iter().map(Block::length).sum::<u64>(), index.length());
                 assert!(round == 0 || new <= 2 * SPLIT_MEAN, "{new} bytes at {place}");

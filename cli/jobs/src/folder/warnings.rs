@@ -14,13 +14,16 @@ const HOME_PREFIXES: [&str; 3] = ["~/", "$HOME/", "${HOME}/"];
 const SEPARATORS: &str = "\"'`=<>|&;:,()[]";
 
 pub fn of(submission: &Submission, listed: &Listed) -> Vec<String> {
-    let of_job = [outside_paths(submission, listed), outside_output(submission, listed), chain(submission)];
+    let of_job =
+        [outside_paths(submission, listed), outside_output(submission, listed), chain(submission)];
     listed.warnings(program(submission)).into_iter().chain(of_job.into_iter().flatten()).collect()
 }
 
-/// Says how tasks can read these paths outside `project`. Names `--with` only for a folder that it accepts.
+/// Says how tasks can read these paths outside `project`. Names `--with` only for a folder that it
+/// accepts.
 pub fn how_to_bring<'a>(project: &Path, paths: impl IntoIterator<Item = &'a PathBuf>) -> String {
-    let mut folders = paths.into_iter().filter_map(|path| path.ancestors().find(|folder| folder.is_dir()));
+    let mut folders =
+        paths.into_iter().filter_map(|path| path.ancestors().find(|folder| folder.is_dir()));
     match folders.find(|folder| !project.starts_with(folder) && scan::check(folder).is_ok()) {
         Some(folder) => {
             format!("`--with {0}` or LOTE_WITH={0} sends that folder for reading", shown(folder))
@@ -30,7 +33,10 @@ pub fn how_to_bring<'a>(project: &Path, paths: impl IntoIterator<Item = &'a Path
 }
 
 /// The text of the script that a job in `folder` runs, if it has one, and the job's arguments.
-pub fn script_and_arguments<'a>(submission: &'a Submission, folder: &Path) -> (Option<String>, &'a [String]) {
+pub fn script_and_arguments<'a>(
+    submission: &'a Submission,
+    folder: &Path,
+) -> (Option<String>, &'a [String]) {
     let command = first_command(submission);
     if submission.process.start.is_script() {
         return (submission.process.text.clone(), command.get(1..).unwrap_or_default());
@@ -52,15 +58,17 @@ fn outside_paths(submission: &Submission, listed: &Listed) -> Option<String> {
     }
     // The user's shell has already replaced `~` in the arguments.
     let expanded = arguments.iter().map(|word| Path::new(word.rsplit('=').next().unwrap_or(word)));
-    paths.extend(expanded.filter(|path| home.as_ref().is_some_and(|home| path.starts_with(home))).map(tidy));
+    paths.extend(
+        expanded.filter(|path| home.as_ref().is_some_and(|home| path.starts_with(home))).map(tidy),
+    );
     paths.retain(|path| !listed.covers(path));
     if paths.is_empty() {
         return None;
     }
 
     Some(format!(
-        "the job names {} outside its snapshot. Another machine may lack such files, and results there do not come back. \
-         Write results inside the folder; {}",
+        "the job names {} outside its snapshot. Another machine may lack such files, and results \
+         there do not come back. Write results inside the folder; {}",
         some_of(paths.iter().map(shown)),
         how_to_bring(folder, &paths)
     ))
@@ -88,8 +96,10 @@ fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
             paths.push(path);
         } else if word.trim_start_matches("./").starts_with("../") {
             let path = tidy(&folder.join(word));
-            // After `cd build`, `../src` is inside the folder. So believe only a path whose start exists outside it.
-            if !has_moved || path.ancestors().any(|part| !folder.starts_with(part) && part.exists()) {
+            // After `cd build`, `../src` is inside the folder. So believe only a path whose start
+            // exists outside it.
+            if !has_moved || path.ancestors().any(|part| !folder.starts_with(part) && part.exists())
+            {
                 paths.push(path);
             }
         }
@@ -99,28 +109,34 @@ fn named_paths(text: &str, folder: &Path, home: Option<&Path>) -> Vec<PathBuf> {
 
 fn outside_output(submission: &Submission, listed: &Listed) -> Option<String> {
     let is_outside = |path: &&str| {
-        !path.starts_with("/dev/") && (!Path::new(path).starts_with(listed.folder()) || path.contains("/../"))
+        !path.starts_with("/dev/")
+            && (!Path::new(path).starts_with(listed.folder()) || path.contains("/../"))
     };
     let output = submission.process.output_of("0").unwrap_or_default();
-    let entries = if let Tasks::List { entries, .. } = &submission.tasks { &entries[..] } else { &[] };
-    let of_entries = entries.iter().filter_map(|entry| entry.output.as_deref()).flat_map(|own| own.paths());
+    let entries =
+        if let Tasks::List { entries, .. } = &submission.tasks { &entries[..] } else { &[] };
+    let of_entries =
+        entries.iter().filter_map(|entry| entry.output.as_deref()).flat_map(|own| own.paths());
     let path = output.paths().chain(of_entries).find(is_outside)?;
     Some(format!(
-        "{} is outside the folder, so the output does not come back there; name a file in the folder",
+        "{} is outside the folder, so the output does not come back there; name a file in the \
+         folder",
         shown(path)
     ))
 }
 
-/// Warns of tasks that run one at a time, because each often goes on from the checkpoint of the one before.
+/// Warns of tasks that run one at a time, because each often goes on from the checkpoint of the one
+/// before.
 fn chain(submission: &Submission) -> Option<String> {
     if submission.max_parallel != Some(1) || submission.tasks.count() < 2 {
         return None;
     }
 
-    let option = if submission.process.slurm.is_some() { "--dependency=singleton" } else { "--after" };
+    let option =
+        if submission.process.slurm.is_some() { "--dependency=singleton" } else { "--after" };
     Some(format!(
-        "in a snapshot, the tasks do not see each other's files, even one after the other; \
-         to hand on a checkpoint, submit separate jobs with {option}"
+        "in a snapshot, the tasks do not see each other's files, even one after the other; to \
+         hand on a checkpoint, submit separate jobs with {option}"
     ))
 }
 
@@ -141,7 +157,11 @@ mod tests {
             ("  # see ../README\nls a/../b ... {1..3} x~/y", &[]),
         ] {
             let expected: Vec<_> = expected.iter().map(|name| home.path().join(name)).collect();
-            assert_eq!(named_paths(text, &home.path().join("proj"), Some(home.path())), expected, "{text}");
+            assert_eq!(
+                named_paths(text, &home.path().join("proj"), Some(home.path())),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -18,7 +18,8 @@ const NAMED_MAX: usize = 20;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 20;
 
-/// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of earlier builds have no groups.
+/// The failure groups of a job, largest first. Cancelled tasks belong to no group, and clusters of
+/// earlier builds have no groups.
 pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSummary>> {
     let path = format!("/lote/jobs/{}/failures", part(job));
     for look in 1.. {
@@ -38,7 +39,8 @@ pub async fn groups(client: &Client, job: &str) -> anyhow::Result<Vec<FailureSum
     Ok(Vec::new())
 }
 
-/// Adds the display names of the tasks that the groups list. A task from a list is named after its input.
+/// Adds the display names of the tasks that the groups list. A task from a list is named after its
+/// input.
 async fn named(
     client: &Client,
     job: &str,
@@ -48,7 +50,8 @@ async fn named(
         let mut names = BTreeMap::new();
         for id in &group.tasks {
             let path = format!("/jobs/{}/tasks/{}?$select=displayName", part(job), part(id));
-            // Stop at a task that is deleted or unnamed: if one task has no name, the job's other tasks have none either.
+            // Stop at a task that is deleted or unnamed: if one task has no name, the job's other
+            // tasks have none either.
             let task = client.get(&path).await.unwrap_or_default();
             let Some(name) = task["displayName"].as_str() else { break 'groups };
             names.insert(id.clone(), name.to_owned());
@@ -116,11 +119,15 @@ pub async fn json(client: &Client, job: &str, groups: &[FailureSummary]) -> anyh
     let mut said: BTreeMap<String, &str> = BTreeMap::new();
     for group in groups {
         said.extend(
-            tasks(client, job, group.group).await?.into_iter().map(|task| (task, group.said.as_str())),
+            tasks(client, job, group.group)
+                .await?
+                .into_iter()
+                .map(|task| (task, group.said.as_str())),
         );
     }
     let latest = Latest::of(client, job).await?;
-    let failed = latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
+    let failed =
+        latest.tasks(client, "?$filter=executionInfo/result eq 'failure'", LISTED_MAX).await?;
     let shown = failed.iter().map(|task| {
         let info = &task["executionInfo"];
         let said = said.get(&cell(&task["id"])).copied();
@@ -153,9 +160,11 @@ mod tests {
         let read = |group| serde_json::from_value::<FailureSummary>(group).unwrap();
         let group = json!({ "group": 2, "count": 9, "exitCode": 137, "code": "FailureExitCode", "said": "", "tasks": ["3", "7"] });
         assert!(text(&[read(group)]).contains("3,7,…  137 (SIGKILL"));
-        let late = json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
+        let late =
+            json!({ "exitCode": 137, "code": "TaskEnded", "said": "The maximum execution time" });
         assert_eq!(row(&read(late))[3], "137");
-        let listed = json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
+        let listed =
+            json!({ "group": 1, "count": 1, "tasks": ["2"], "names": { "2": "broken.txt" } });
         assert_eq!(row(&read(listed))[2], "2 (broken.txt)");
         let never = json!({ "group": 1, "count": 1, "code": "CommandProgramNotFound", "said": "there is no `x`", "tasks": ["1"] });
         assert_eq!(row(&read(never))[2..4], ["1", "-"]);

@@ -43,7 +43,11 @@ pub async fn wait(client: &Client, job: &str, output: Output) -> anyhow::Result<
 }
 
 /// Waits for each job. An error with one job does not stop the wait for the others.
-pub async fn wait_for_all(client: &Client, jobs: &[String], output: Output) -> anyhow::Result<ExitCode> {
+pub async fn wait_for_all(
+    client: &Client,
+    jobs: &[String],
+    output: Output,
+) -> anyhow::Result<ExitCode> {
     if let [job] = jobs {
         return wait(client, job, output).await;
     }
@@ -85,7 +89,8 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
     let groups = if failed > 0 { failures::groups(client, job).await? } else { Vec::new() };
     match output {
         Output::Json => {
-            let failed = if failed > 0 { failures::json(client, job, &groups).await? } else { json!([]) };
+            let failed =
+                if failed > 0 { failures::json(client, job, &groups).await? } else { json!([]) };
             show(&json!({ "job": job, "taskCounts": batch_counts(counts), "failed": failed }))?
         }
         Output::Text => {
@@ -97,11 +102,14 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
                     .iter()
                     .all(|group| group.code == lote_shared::model::FailureInfo::SKIPPED)
                 {
-                    "tasks of an earlier job failed; `lote job retry` of the first job that failed runs those tasks and then these".to_owned()
+                    "tasks of an earlier job failed; `lote job retry` of the first job that failed \
+                     runs those tasks and then these"
+                        .to_owned()
                 } else {
                     format!(
-                        "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect task {job} TASK` tells of each attempt, \
-                     `lote job retry {job}` runs them again"
+                        "`lote job cat {job} TASK --stderr` shows what one wrote, `lote inspect \
+                         task {job} TASK` tells of each attempt, `lote job retry {job}` runs them \
+                         again"
                     )
                 };
                 println!("{}", hints::next_step(next, &format!("tasks/{job}")));
@@ -125,8 +133,9 @@ async fn progress(client: &Client, job: &str) -> anyhow::Result<Progress> {
         // Coordinators of earlier releases lack this route.
         Err(error) if code_of(&error) == "InvalidUri" => {}
         answer => {
-            let Runs { current, state, terminate_reason, active, running, succeeded, failed, .. } =
-                serde_json::from_value(answer?)?;
+            let Runs {
+                current, state, terminate_reason, active, running, succeeded, failed, ..
+            } = serde_json::from_value(answer?)?;
             let counts = TaskCounts { active, running, succeeded, failed };
             return Ok(Progress { run: current, state, terminate_reason, counts });
         }
@@ -162,9 +171,13 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
         });
         if completed == all {
             bar.finish_and_clear();
-            // Deleting a job removes its waiting tasks first, so a job that is being deleted can look complete.
+            // Deleting a job removes its waiting tasks first, so a job that is being deleted can
+            // look complete.
             let now = client.get(&format!("/jobs/{job}")).await;
-            ensure!(!now.is_ok_and(|now| now["state"] == "deleting"), "the job `{job}` is being deleted");
+            ensure!(
+                !now.is_ok_and(|now| now["state"] == "deleting"),
+                "the job `{job}` is being deleted"
+            );
             return Ok(counts);
         }
         if state == JobState::Disabled && !awaits(client, &run).await {
@@ -175,10 +188,14 @@ async fn follow(client: &Client, job: &str, bar: &ProgressBar) -> anyhow::Result
             }
             bar.finish_and_clear();
             bail!(
-                "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job release {job}` lets it continue"
+                "the job `{job}` is held, {completed} of its {all} tasks are completed; `lote job \
+                 release {job}` lets it continue"
             );
         }
-        if matches!(state.known(), Some(JobState::Completed | JobState::Terminating | JobState::Deleting)) {
+        if matches!(
+            state.known(),
+            Some(JobState::Completed | JobState::Terminating | JobState::Deleting)
+        ) {
             bar.finish_and_clear();
             let how = match terminate_reason.as_deref() {
                 Some("JobDependencyFailed") => why_skipped(client, &run).await,

@@ -20,19 +20,22 @@ const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 const NEWS_WAIT_S: u32 = 20;
 /// How long a cancelled task may still write output.
 const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
-/// Maximum number of tries for the final read of a completed task's output. The task's worker may be looking for a new leader.
+/// Maximum number of tries for the final read of a completed task's output. The task's worker may
+/// be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;
 
 /// Fails if the job has ended or is ending, so that the task will never start.
 pub async fn may_run(client: &Client, job: &str, task: &str) -> anyhow::Result<()> {
     let job = client.get(&format!("/jobs/{}", part(job))).await;
-    let is_over =
-        |job: Value| ["terminating", "completed", "deleting"].iter().any(|state| job["state"] == *state);
+    let is_over = |job: Value| {
+        ["terminating", "completed", "deleting"].iter().any(|state| job["state"] == *state)
+    };
     ensure!(!job.is_ok_and(is_over), "task {task} never ran, and its job is over");
     Ok(())
 }
 
-/// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do not report this.
+/// Whether the process of a cancelled task may still be running. Coordinators of release 430dd06 do
+/// not report this.
 async fn may_write(client: &Client, job: &str, task: &str) -> bool {
     let path = format!("/lote/inspect/tasks/{}/{}", part(job), part(task));
     let found = client.get_patiently(&path).await.map(serde_json::from_value);
@@ -80,9 +83,12 @@ pub async fn print(client: &Client, job: &str, task: &str) -> anyhow::Result<Val
     let (task, failed) = follow(client, job, task, &mut streams).await?;
     match failed {
         // A task that never started has no files.
-        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => Err(error),
+        Some(error) if !["FileNotFound", "TaskFilesUnavailable"].contains(&code_of(&error)) => {
+            Err(error)
+        }
         Some(error)
-            if code_of(&error) == "TaskFilesUnavailable" && !task["executionInfo"]["exitCode"].is_null() =>
+            if code_of(&error) == "TaskFilesUnavailable"
+                && !task["executionInfo"]["exitCode"].is_null() =>
         {
             eprintln!("lote: the end of the output may be missing: {error}");
             Ok(task)
@@ -112,7 +118,8 @@ impl FollowedFile<'_> {
     }
 }
 
-/// Prints output until the task is completed. Returns the task, and the error if the last read failed.
+/// Prints output until the task is completed. Returns the task, and the error if the last read
+/// failed.
 pub async fn follow(
     client: &Client,
     job: &str,
@@ -126,7 +133,8 @@ pub async fn follow(
     let mut waiting = Waiting::default();
     let mut ended: Option<Instant> = None;
     loop {
-        // Read the state before the files, so that the last read comes after the task's confirmed end.
+        // Read the state before the files, so that the last read comes after the task's confirmed
+        // end.
         let found = client.get_patiently(&path).await?;
         let mut is_completed = found["state"] == "completed";
         if is_completed && found["executionInfo"]["failureInfo"]["code"] == "TaskEnded" {
@@ -157,7 +165,9 @@ pub async fn follow(
         if is_completed {
             last_reads += 1;
             match &failed {
-                Some(error) if last_reads < LAST_READS_MAX && may_come_back(client, &found, error).await => {}
+                Some(error)
+                    if last_reads < LAST_READS_MAX
+                        && may_come_back(client, &found, error).await => {}
                 _ => return Ok((found, failed)),
             }
         }
@@ -165,12 +175,14 @@ pub async fn follow(
     }
 }
 
-/// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or the node exists but did not answer.
+/// Whether the files of a completed task may be readable in a moment: the coordinator was lost, or
+/// the node exists but did not answer.
 async fn may_come_back(client: &Client, task: &Value, error: &anyhow::Error) -> bool {
     if code_of(error) != "TaskFilesUnavailable" {
         return is_passing(error) && code_of(error) != "InternalError";
     }
-    let (Some(pool), Some(node)) = (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
+    let (Some(pool), Some(node)) =
+        (task["nodeInfo"]["poolId"].as_str(), task["nodeInfo"]["nodeId"].as_str())
     else {
         return false;
     };
@@ -247,14 +259,17 @@ impl<'a> TaskEvents<'a> {
 /// Cancels the job, if it was created.
 pub async fn end(client: &Client, job: &str) -> anyhow::Result<()> {
     match client.post_repeatable(&format!("/jobs/{}/terminate", part(job)), &json!({})).await {
-        Err(error) if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&code_of(&error)) => {
+        Err(error)
+            if !["JobNotFound", "JobCompleted", "JobTerminating"].contains(&code_of(&error)) =>
+        {
             Err(error.context(format!("ending the job `{job}`, which may run on")))
         }
         _ => Ok(()),
     }
 }
 
-/// The exit code of a completed task, or why it has none. Prints the reason of a failure that the code does not explain.
+/// The exit code of a completed task, or why it has none. Prints the reason of a failure that the
+/// code does not explain.
 pub fn code_of_task(task: &Value) -> anyhow::Result<ExitCode> {
     let info = &task["executionInfo"];
     let reason = info["failureInfo"]["message"].as_str();

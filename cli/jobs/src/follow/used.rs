@@ -9,7 +9,8 @@ use std::time::Duration;
 const LOOKS: usize = 20;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Prints the usage summary to a terminal, if the job has usage figures. Scripts get the figures from `lote inspect job`.
+/// Prints the usage summary to a terminal, if the job has usage figures. Scripts get the figures
+/// from `lote inspect job`.
 pub async fn tell(client: &Client, job: &str) {
     if !std::io::stderr().is_terminal() {
         return;

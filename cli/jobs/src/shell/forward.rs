@@ -72,7 +72,8 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
     }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, *here)).await.with_context(|| {
         format!(
-            "listening on port {here} of this machine; `lote forward {job} OTHER:{there}` takes another one"
+            "listening on port {here} of this machine; `lote forward {job} OTHER:{there}` takes \
+             another one"
         )
     })?;
     follow::task::started(&client, job, task).await?;
@@ -85,7 +86,9 @@ pub async fn main(forward: &Forward) -> anyhow::Result<()> {
         tokio::spawn(async move {
             let _ = connection.set_nodelay(true);
             let (read, write) = connection.into_split();
-            if let Err(error) = async { carry(client.socket(&path).await?, read, write).await }.await {
+            if let Err(error) =
+                async { carry(client.socket(&path).await?, read, write).await }.await
+            {
                 eprintln!("lote: {}", refused::text(&error));
             }
         });
@@ -133,6 +136,8 @@ mod tests {
         let read = |text: &str| text.parse::<Ports>();
         assert_eq!(read("8888"), Ok(Ports { here: 8888, there: 8888 }));
         assert_eq!(read("0:22"), Ok(Ports { here: 0, there: 22 }));
-        assert!(read("http").unwrap_err().contains("`http` is no port") && read("1:70000").is_err());
+        assert!(
+            read("http").unwrap_err().contains("`http` is no port") && read("1:70000").is_err()
+        );
     }
 }

@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 const PIECES_MAX: usize = 16;
 const PIECE_BYTES: usize = 4_096;
 
-/// Reads standard input on a detached thread, so that a blocked read does not delay the command's exit.
+/// Reads standard input on a detached thread, so that a blocked read does not delay the command's
+/// exit.
 pub fn typed() -> mpsc::Receiver<Vec<u8>> {
     let (sender, typed) = mpsc::channel(PIECES_MAX);
     let read = move || {

@@ -36,7 +36,8 @@ impl FromStr for After {
     type Err = Infallible;
 
     fn from_str(text: &str) -> Result<After, Infallible> {
-        let named = ENDINGS.iter().find_map(|(name, until)| Some((text.strip_suffix(name)?, *until)));
+        let named =
+            ENDINGS.iter().find_map(|(name, until)| Some((text.strip_suffix(name)?, *until)));
         let (other, until) = named.unwrap_or((text, Until::Succeeded));
         let (id, task) =
             other.split_once('/').map_or((other, None), |(id, task)| (id, Some(task.to_owned())));
@@ -53,7 +54,8 @@ pub struct StartOptions {
     /// Start only after `lote job release`
     #[arg(long)]
     pub hold: bool,
-    /// Start no earlier than this: 22:00 (local time), 2027-01-31T22:00 (UTC), 2027-01-31T22:00+01:00, or 8h from now
+    /// Start no earlier than this: 22:00 (local time), 2027-01-31T22:00 (UTC),
+    /// 2027-01-31T22:00+01:00, or 8h from now
     #[arg(long, value_name = "TIME", value_parser = crate::local_time::coming)]
     pub begin: Option<Timestamp>,
 }
@@ -66,7 +68,10 @@ pub fn conditions(others: &[After], when: &StartOptions) -> anyhow::Result<Start
         let task = task.as_deref().map(|task| {
             TaskId::new(task).map_err(|_| anyhow!("--after: the job `{id}` has no task `{task}`"))
         });
-        Ok(JobDependency { task: task.transpose()?, ..JobDependency::new(OtherJob::Id(job), *until) })
+        Ok(JobDependency {
+            task: task.transpose()?,
+            ..JobDependency::new(OtherJob::Id(job), *until)
+        })
     };
     Ok(StartConditions {
         hold: Hold::of_job(when.hold),
@@ -86,16 +91,20 @@ pub fn explain(error: anyhow::Error, others: &[After]) -> anyhow::Error {
     }
 }
 
-/// Builds the error message for a job that a dependency prevents from ever starting. `told` is the outcome of the blocking dependency, in
-/// the form that tasks receive.
+/// Builds the error message for a job that a dependency prevents from ever starting. `told` is the
+/// outcome of the blocking dependency, in the form that tasks receive.
 fn said(others: &[After], told: &str) -> String {
     let (id, end) = told.split_once(": ").unwrap_or_default();
     let of_task = |task: &String| end.starts_with(&format!("task {task} "));
     let mut named = others.iter().filter(|other| other.id.eq_ignore_ascii_case(id));
-    let Some(other) =
-        named.clone().find(|other| other.task.as_ref().is_some_and(of_task)).or_else(|| named.next())
+    let Some(other) = named
+        .clone()
+        .find(|other| other.task.as_ref().is_some_and(of_task))
+        .or_else(|| named.next())
     else {
-        return "a job that this one was to wait for did not end as --after has it; `lote job list` shows them".to_owned();
+        return "a job that this one was to wait for did not end as --after has it; `lote job \
+                list` shows them"
+            .to_owned();
     };
     let name = other.task.as_ref().map_or_else(|| id.to_owned(), |task| format!("{id}/{task}"));
     let (became, next) = match other.until {
@@ -104,12 +113,15 @@ fn said(others: &[After], told: &str) -> String {
         }
         Until::Failed => (
             format!("has not failed ({end})"),
-            format!("`--after {name}` starts when it has succeeded, `--after {name}:any` in both cases"),
+            format!(
+                "`--after {name}` starts when it has succeeded, `--after {name}:any` in both cases"
+            ),
         ),
         _ => (
             format!("has failed ({end})"),
             format!(
-                "`lote job retry {id}` runs what failed again, `--after {name}:any` starts in both cases"
+                "`lote job retry {id}` runs what failed again, `--after {name}:any` starts in \
+                 both cases"
             ),
         ),
     };
@@ -122,7 +134,8 @@ mod tests {
 
     #[test]
     fn the_job_that_failed_is_named_first() {
-        let after = |text: &str| text.split(',').map(|one| one.parse().unwrap()).collect::<Vec<After>>();
+        let after =
+            |text: &str| text.split(',').map(|one| one.parse().unwrap()).collect::<Vec<After>>();
         for (others, told, begins, next) in [
             (
                 "align",
@@ -130,9 +143,19 @@ mod tests {
                 "the job `align` has failed (0 succeeded, 1 failed)",
                 "lote job retry align",
             ),
-            ("a:any,b", "b: 3 succeeded, 0 failed, 2 never run", "the job `b` has failed", "--after b:any"),
+            (
+                "a:any,b",
+                "b: 3 succeeded, 0 failed, 2 never run",
+                "the job `b` has failed",
+                "--after b:any",
+            ),
             ("a:failed", "a: 3 succeeded, 0 failed", "the job `a` has not failed", "--after a:any"),
-            ("a/2:any,a/7", "a: task 7 failed", "the job `a` has failed (task 7 failed)", "--after a/7:any"),
+            (
+                "a/2:any,a/7",
+                "a: task 7 failed",
+                "the job `a` has failed (task 7 failed)",
+                "--after a/7:any",
+            ),
             ("a", "a: deleted", "the job `a` was deleted", "leave out"),
             ("a", "", "a job that this one was to wait for", "lote job list"),
         ] {

@@ -24,11 +24,13 @@ const CLUSTER: &str = "LOTE_DATA_DIR";
 #[derive(Debug, Default)]
 pub struct SlurmSettings {
     pub order: Order,
-    /// The job's size if its ranks may be divided when it starts. `order` has the size for the fewest machines.
+    /// The job's size if its ranks may be divided when it starts. `order` has the size for the
+    /// fewest machines.
     pub divisible: Option<JobSize>,
     /// The script's name and its arguments.
     pub command: Vec<String>,
-    /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the output.
+    /// The output files, which may contain Slurm's patterns. With `None`, the cluster keeps the
+    /// output.
     pub output: Option<OutputTo>,
     /// The job's soft resource limits; `None` is as high as the machine allows.
     pub limits: Vec<(Limit, Option<u64>)>,
@@ -67,7 +69,10 @@ impl Submit {
             pool,
             slots: 1,
             input: Some(script),
-            place: PlaceOptions::of_batch(PathBuf::from(&settings.order.work_dir), std::iter::empty()),
+            place: PlaceOptions::of_batch(
+                PathBuf::from(&settings.order.work_dir),
+                std::iter::empty(),
+            ),
             batch: Some(settings),
             common: ClientOptions::from_environment(),
             ..Submit::default()
@@ -82,13 +87,17 @@ pub fn client() -> anyhow::Result<Client> {
     Client::of(&ClientOptions::from_environment().data_dir)
 }
 
-/// The default cluster's settings folder, if it is on this machine. Jobs need it to submit further jobs.
+/// The default cluster's settings folder, if it is on this machine. Jobs need it to submit further
+/// jobs.
 fn folder() -> Option<PathBuf> {
-    std::path::absolute(ClientOptions::from_environment().data_dir).ok().filter(|folder| folder.is_dir())
+    std::path::absolute(ClientOptions::from_environment().data_dir)
+        .ok()
+        .filter(|folder| folder.is_dir())
 }
 
 impl SlurmSettings {
-    /// Leaves the number of machines to the cluster. A job in a snapshot keeps the fewest, because its machines share no files.
+    /// Leaves the number of machines to the cluster. A job in a snapshot keeps the fewest, because
+    /// its machines share no files.
     pub(super) fn allow_division(&self, submission: &mut Submission) {
         if submission.snapshot.is_none()
             && let Some(JobSize { resources, order }) = &self.divisible
@@ -118,8 +127,11 @@ impl SlurmSettings {
         submission.priority = self.priority;
         submission.deadline_s = self.deadline_s;
 
-        let mail =
-            || Notification { command: vec!["/bin/true".to_owned()], environment: Vec::new(), is_mail: true };
+        let mail = || Notification {
+            command: vec!["/bin/true".to_owned()],
+            environment: Vec::new(),
+            is_mail: true,
+        };
         submission.notification = self.mails_summary.then(mail);
         submission.dry_run = self.is_test;
     }

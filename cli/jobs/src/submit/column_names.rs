@@ -1,9 +1,11 @@
-//! Placeholders that name a column, such as `{sample}` and `{reads/.}`. They become numbered ones before any value is filled in. Pure.
+//! Placeholders that name a column, such as `{sample}` and `{reads/.}`. They become numbered ones
+//! before any value is filled in. Pure.
 
 use anyhow::ensure;
 use lote_shared::typed::lists::placeholders;
 
-/// The endings that select a part of a path. The empty one is first, because a name may itself end in a dot.
+/// The endings that select a part of a path. The empty one is first, because a name may itself end
+/// in a dot.
 const MODIFIERS: [&str; 5] = ["", "/.", "//", "/", "."];
 
 /// The texts in braces, including the braces, with their positions. `${name}` belongs to a shell.
@@ -27,7 +29,8 @@ pub fn looks_like_name(braced: &str) -> bool {
         && name.chars().all(|letter| letter.is_alphanumeric() || "_- ".contains(letter))
 }
 
-/// The columns that a text in braces names, and its modifier. Case counts only if it tells columns apart.
+/// The columns that a text in braces names, and its modifier. Case counts only if it tells columns
+/// apart.
 fn find(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
     if is_built_in(braced) {
         return None;
@@ -35,8 +38,9 @@ fn find(braced: &str, names: &[String]) -> Option<(Vec<usize>, &'static str)> {
 
     MODIFIERS.into_iter().find_map(|modifier| {
         let wanted = braced.trim_matches(['{', '}']).strip_suffix(modifier)?;
-        let mut columns: Vec<usize> =
-            (0..names.len()).filter(|at| names[*at].trim().to_lowercase() == wanted.to_lowercase()).collect();
+        let mut columns: Vec<usize> = (0..names.len())
+            .filter(|at| names[*at].trim().to_lowercase() == wanted.to_lowercase())
+            .collect();
         if columns.iter().any(|at| names[*at] == wanted) {
             columns.retain(|at| names[*at] == wanted);
         }
@@ -48,7 +52,8 @@ pub fn count_known(template: &str, names: &[String]) -> usize {
     braced(template).filter(|(_, text)| find(text, names).is_some()).count()
 }
 
-/// The placeholders that select one of `width` columns, each with its index, or with `None` if there is no such column.
+/// The placeholders that select one of `width` columns, each with its index, or with `None` if
+/// there is no such column.
 pub fn used_columns<'a>(
     template: &'a str,
     names: &[String],

@@ -16,7 +16,9 @@ use std::process::ExitCode;
 pub async fn print(submit: &Submit) -> anyhow::Result<ExitCode> {
     let mut task_set = TaskSet::of(submit)?;
     let resumed = match &submit.id {
-        Some(job) if submit.resume => ResumedJob::find(&client(&submit.common)?, job, &mut task_set).await?,
+        Some(job) if submit.resume => {
+            ResumedJob::find(&client(&submit.common)?, job, &mut task_set).await?
+        }
         _ => None,
     };
 
@@ -34,7 +36,12 @@ pub async fn print(submit: &Submit) -> anyhow::Result<ExitCode> {
         Tasks::List { first, entries } => {
             let ids = resumed.iter().flat_map(ResumedJob::task_ids).copied().chain(*first..);
             Box::new(ids.zip(entries).map(|(id, entry)| {
-                line(submit, &id.to_string(), &entry.command, entry.output.as_deref().unwrap_or(&output))
+                line(
+                    submit,
+                    &id.to_string(),
+                    &entry.command,
+                    entry.output.as_deref().unwrap_or(&output),
+                )
             }))
         }
     };
@@ -48,7 +55,9 @@ pub async fn print(submit: &Submit) -> anyhow::Result<ExitCode> {
 
 fn line(submit: &Submit, id: &str, words: &[String], output: &OutputTo) -> String {
     let mut line = match words.last() {
-        _ if submit.command.is_empty() => shell::pasted(&[&[SCRIPT_FILE.to_owned()], words].concat()),
+        _ if submit.command.is_empty() => {
+            shell::pasted(&[&[SCRIPT_FILE.to_owned()], words].concat())
+        }
         Some(script) if submit.shell.is_some() && output.paths().next().is_none() => script.clone(),
         Some(script) if submit.shell.is_some() => format!("( {script} )"),
         _ => shell::pasted(words),

@@ -1,7 +1,8 @@
-//! Parses `.env` files as python-dotenv does: quotes, trailing comments, multi-line values and `${NAME}`. The existing crates differ: they
-//! refuse `A=b c`, or expand a `$` without braces.
+//! Parses `.env` files as python-dotenv does: quotes, trailing comments, multi-line values and
+//! `${NAME}`. The existing crates differ: they refuse `A=b c`, or expand a `$` without braces.
 //!
-//! python-dotenv skips a line that it cannot parse; this parser reports an error with the line number.
+//! python-dotenv skips a line that it cannot parse; this parser reports an error with the line
+//! number.
 
 use anyhow::anyhow;
 use std::collections::BTreeMap;
@@ -9,12 +10,16 @@ use std::collections::BTreeMap;
 /// References to variables with this prefix stay unexpanded, because nodes set and expand them.
 const OF_NODES: &str = "AZ_BATCH_";
 
-/// Maximum size of the expanded variables: Linux's limit for a program's variables and arguments. Nested references could expand a short
-/// file beyond that.
+/// Maximum size of the expanded variables: Linux's limit for a program's variables and arguments.
+/// Nested references could expand a short file beyond that.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Parses the text of a `.env` file, whose lines end in `\n`. `here` looks up the variables that are already set.
-pub fn read(text: &str, here: impl Fn(&str) -> Option<String>) -> anyhow::Result<BTreeMap<String, String>> {
+/// Parses the text of a `.env` file, whose lines end in `\n`. `here` looks up the variables that
+/// are already set.
+pub fn read(
+    text: &str,
+    here: impl Fn(&str) -> Option<String>,
+) -> anyhow::Result<BTreeMap<String, String>> {
     let mut found = BTreeMap::new();
     let mut rest = text.trim_start();
     let mut left = BYTES_MAX;
@@ -61,9 +66,8 @@ fn entry(text: &str) -> Result<(Option<Pair<'_>>, &str), String> {
     let value = rest.trim_start_matches(is_blank);
     let (value, rest) = match value.chars().next() {
         Some('#') if value.len() < rest.len() => (String::new(), value),
-        Some(quote @ ('"' | '\'')) => {
-            quoted(value, quote).ok_or_else(|| format!("the value of {name} has no closing {quote}"))?
-        }
+        Some(quote @ ('"' | '\'')) => quoted(value, quote)
+            .ok_or_else(|| format!("the value of {name} has no closing {quote}"))?,
         _ => {
             let (line, rest) = value.split_at(value.find('\n').unwrap_or(value.len()));
             (without_remark(line).to_owned(), rest)
@@ -110,7 +114,8 @@ fn quoted(text: &str, quote: char) -> Option<(String, &str)> {
     }
 }
 
-/// Expands `${NAME}` and `${NAME:-DEFAULT}`; an unset variable is empty. Returns `None` if the result is longer than `most`.
+/// Expands `${NAME}` and `${NAME:-DEFAULT}`; an unset variable is empty. Returns `None` if the
+/// result is longer than `most`.
 fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) -> Option<String> {
     let mut out = String::new();
     let mut rest = value;
@@ -134,7 +139,8 @@ fn expanded(value: &str, known: impl Fn(&str) -> Option<String>, most: usize) ->
     (out.len() <= most).then_some(out)
 }
 
-/// Splits a piece that ends in a reference into the preceding text, the variable's name and its default.
+/// Splits a piece that ends in a reference into the preceding text, the variable's name and its
+/// default.
 fn reference(piece: &str) -> Option<(&str, &str, &str)> {
     let mut from = 0;
     loop {
@@ -188,7 +194,10 @@ mod tests {
         ] {
             assert_eq!(value(text), expected, "{text:?}");
         }
-        assert_eq!(value("A=${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}"), "${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}");
+        assert_eq!(
+            value("A=${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}"),
+            "${AZ_BATCH_TASK_DIR}/x${AZ_BATCH_A:-}"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Parses the options of Slurm's commands as `getopt_long` does: a long name may be shortened to a unique prefix, and short options may be
-//! combined.
+//! Parses the options of Slurm's commands as `getopt_long` does: a long name may be shortened to a
+//! unique prefix, and short options may be combined.
 
 #[doc(hidden)]
 pub use self::ParsedArgument as Part;
@@ -38,24 +38,50 @@ pub struct OptionSpec {
 }
 
 /// `letter` is a space if the option has no short form.
-const fn known(name: &'static str, letter: char, takes: Takes, does: Does, note: &'static str) -> OptionSpec {
+const fn known(
+    name: &'static str,
+    letter: char,
+    takes: Takes,
+    does: Does,
+    note: &'static str,
+) -> OptionSpec {
     let short = if letter == ' ' { None } else { Some(letter) };
     OptionSpec { name, short, takes, does, note }
 }
 
-pub const fn works(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
+pub const fn works(
+    name: &'static str,
+    letter: char,
+    takes: Takes,
+    note: &'static str,
+) -> OptionSpec {
     known(name, letter, takes, Does::Works, note)
 }
 
-pub const fn ignored(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
+pub const fn ignored(
+    name: &'static str,
+    letter: char,
+    takes: Takes,
+    note: &'static str,
+) -> OptionSpec {
     known(name, letter, takes, Does::Nothing, note)
 }
 
-pub const fn warns(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
+pub const fn warns(
+    name: &'static str,
+    letter: char,
+    takes: Takes,
+    note: &'static str,
+) -> OptionSpec {
     known(name, letter, takes, Does::Warns, note)
 }
 
-pub const fn refused(name: &'static str, letter: char, takes: Takes, note: &'static str) -> OptionSpec {
+pub const fn refused(
+    name: &'static str,
+    letter: char,
+    takes: Takes,
+    note: &'static str,
+) -> OptionSpec {
     known(name, letter, takes, Does::Refused, note)
 }
 
@@ -128,7 +154,8 @@ fn of_long<'a>(
     words: &mut impl Iterator<Item = &'a String>,
 ) -> ParsedArgument {
     let wrong = |why: String| ParsedArgument::Wrong { word: word.to_owned(), why };
-    let (begin, value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
+    let (begin, value) =
+        long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
     let found = match find(table, begin) {
         Ok(found) => found,
         Err(why) => return wrong(why),
@@ -150,12 +177,14 @@ fn find(table: &'static [OptionSpec], begin: &str) -> Result<&'static OptionSpec
     if let Some(exact) = table.iter().find(|option| option.name == begin) {
         return Ok(exact);
     }
-    let candidates: Vec<&OptionSpec> = table.iter().filter(|option| option.name.starts_with(begin)).collect();
+    let candidates: Vec<&OptionSpec> =
+        table.iter().filter(|option| option.name.starts_with(begin)).collect();
     match candidates.as_slice() {
         [] => Err(format!("unrecognized option '--{begin}'{}", pasted_letter(begin))),
         [first, others @ ..] if others.iter().all(|other| name(other) == name(first)) => Ok(first),
         all => {
-            let names: Vec<String> = all.iter().map(|option| format!("'--{}'", option.name)).collect();
+            let names: Vec<String> =
+                all.iter().map(|option| format!("'--{}'", option.name)).collect();
             Err(format!("option '--{begin}' is ambiguous; possibilities: {}", names.join(" ")))
         }
     }

@@ -1,8 +1,11 @@
-//! Decides whether standard input is meant for the command of `lote run`, or for an enclosing loop or script.
+//! Decides whether standard input is meant for the command of `lote run`, or for an enclosing loop
+//! or script.
 //!
-//! In `cat data | lote run -- wc -l`, only `lote` has the input. In `while read f; do lote run …; done <list` the shell shares it, and the
-//! command would swallow the loop's lines, like `ssh` without `-n`. So the command gets only input that is not shared. A parent program may
-//! keep an unused pipe open forever, so `lote` waits only briefly for its first byte.
+//! In `cat data | lote run -- wc -l`, only `lote` has the input. In
+//! `while read f; do lote run …; done <list` the shell shares it, and the command would swallow the
+//! loop's lines, like `ssh` without `-n`. So the command gets only input that is not shared. A
+//! parent program may keep an unused pipe open forever, so `lote` waits only briefly for its first
+//! byte.
 
 use anyhow::{Context, ensure};
 use lote_api::sizes::INPUT_BYTES_MAX;
@@ -31,7 +34,8 @@ pub enum Input {
     Own,
     /// Another program holds the write end, and may never write to it or close it.
     Offered,
-    /// The input is a file that the calling script got as its own input, and no process has read from the file.
+    /// The input is a file that the calling script got as its own input, and no process has read
+    /// from the file.
     OfScript,
 }
 
@@ -57,7 +61,9 @@ enum Starter {
 
 fn judge(kind: Kind, starter: Starter) -> Input {
     match (kind, starter) {
-        (Kind::Other, _) | (Kind::Pipe | Kind::Socket, Starter::Reads | Starter::Hidden) => Input::None,
+        (Kind::Other, _) | (Kind::Pipe | Kind::Socket, Starter::Reads | Starter::Hidden) => {
+            Input::None
+        }
         (Kind::File(0), Starter::Reads) => Input::OfScript,
         (Kind::File(1..), Starter::Reads | Starter::Hidden) => Input::None,
         (Kind::File(_), _) | (Kind::Pipe, Starter::Nothing) => Input::Own,
@@ -80,7 +86,9 @@ pub fn find() -> Input {
 /// Reads `pos` or `flags` of one of a process's open files from `/proc`.
 fn fact(process: &Path, file: &str, name: &str) -> Option<String> {
     let facts = fs::read_to_string(process.join("fdinfo").join(file)).ok()?;
-    facts.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
+    facts
+        .lines()
+        .find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
 }
 
 fn position(process: &Path, file: &str) -> u64 {
@@ -93,8 +101,9 @@ fn starter(input: &Path) -> Starter {
     while let Some(id) = process {
         let folder = PathBuf::from(format!("/proc/{}", id.as_raw_nonzero()));
         let status = fs::read_to_string(folder.join("status")).unwrap_or_default();
-        let of_status =
-            |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+        let of_status = |name: &str| {
+            status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim()
+        };
         let name = of_status("Name:");
         if name.starts_with(REMOTE) {
             return Starter::Remote;
@@ -110,12 +119,15 @@ fn starter(input: &Path) -> Starter {
 fn has_open(process: &Path, input: &Path) -> Starter {
     let Ok(files) = fs::read_dir(process.join("fd")) else { return Starter::Hidden };
     let mut starter = Starter::Nothing;
-    for file in files.flatten().filter(|file| fs::read_link(file.path()).is_ok_and(|open| open == input)) {
+    for file in
+        files.flatten().filter(|file| fs::read_link(file.path()).is_ok_and(|open| open == input))
+    {
         let name = file.file_name().to_string_lossy().into_owned();
         if name == "0" {
             return Starter::Reads;
         }
-        // The flags are octal; the low two bits are 0 for read-only. A shell may still hold the read end of our pipe.
+        // The flags are octal; the low two bits are 0 for read-only. A shell may still hold the
+        // read end of our pipe.
         let flags = fact(process, &name, "flags").unwrap_or_default();
         if u32::from_str_radix(&flags, 8).is_ok_and(|flags| flags & 3 != 0) {
             starter = Starter::Writes;
@@ -124,26 +136,32 @@ fn has_open(process: &Path, input: &Path) -> Starter {
     starter
 }
 
-/// Whether to forward standard input to the command. Prints a note if the user may have expected otherwise.
+/// Whether to forward standard input to the command. Prints a note if the user may have expected
+/// otherwise.
 pub fn is_for(program: &str) -> bool {
     match find() {
         Input::None => false,
         Input::Own => true,
         Input::Offered if begins() => true,
         Input::Offered => {
-            eprintln!("lote: nothing comes by standard input, so `{program}` has none; --stdin waits for it");
+            eprintln!(
+                "lote: nothing comes by standard input, so `{program}` has none; --stdin waits \
+                 for it"
+            );
             false
         }
         Input::OfScript => {
             eprintln!(
-                "lote: `{program}` does not read what the script was given; --stdin sends it, -n is silent"
+                "lote: `{program}` does not read what the script was given; --stdin sends it, -n \
+                 is silent"
             );
             false
         }
     }
 }
 
-/// Whether `lote` has input that the submitted command will not get. A shell without arguments expects a script there.
+/// Whether `lote` has input that the submitted command will not get. A shell without arguments
+/// expects a script there.
 pub fn is_unsent(program: &str, words: usize) -> bool {
     let name = Path::new(program).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match find() {

@@ -1,4 +1,5 @@
-//! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments after `:::`, by the rules of GNU parallel.
+//! The inputs of a list of tasks: the lines of `--each`, the rows of `--table`, or the arguments
+//! after `:::`, by the rules of GNU parallel.
 
 use super::input;
 use super::table::{self, Header, Sheet};
@@ -27,7 +28,8 @@ pub fn of_lines(
 ) -> anyhow::Result<List> {
     let text = text_of(file).context("--each")?;
     let option = format!("--each {}", file.display());
-    let (list, warnings) = table::read(&text, separator, header, command).context(option.clone())?;
+    let (list, warnings) =
+        table::read(&text, separator, header, command).context(option.clone())?;
     for warning in warnings {
         eprintln!("lote: {option}: {}", one_line(&warning));
     }
@@ -42,7 +44,8 @@ pub(super) fn of_table(
     templates: &[&str],
 ) -> anyhow::Result<Sheet> {
     let option = format!("--table {}", file.display());
-    let is_workbook = |ending: &OsStr| WORKBOOKS.iter().any(|known| ending.eq_ignore_ascii_case(known));
+    let is_workbook =
+        |ending: &OsStr| WORKBOOKS.iter().any(|known| ending.eq_ignore_ascii_case(known));
     ensure!(
         !file.extension().is_some_and(is_workbook),
         "{option}: this is a workbook; save its sheet as CSV"
@@ -57,7 +60,11 @@ pub(super) fn of_table(
 }
 
 fn bytes_of(file: &Path) -> anyhow::Result<Vec<u8>> {
-    if file == Path::new(STDIN) { input::read() } else { text::read_bytes(file, LIST_FILE_BYTES_MAX) }
+    if file == Path::new(STDIN) {
+        input::read()
+    } else {
+        text::read_bytes(file, LIST_FILE_BYTES_MAX)
+    }
 }
 
 fn name_of(file: &Path) -> String {
@@ -72,7 +79,8 @@ fn text_of(file: &Path) -> anyhow::Result<String> {
 
 fn lines(file: &Path) -> anyhow::Result<Vec<String>> {
     let text = text_of(file)?;
-    let lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
+    let lines: Vec<String> =
+        text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
     ensure!(!lines.is_empty(), "{} has no lines", file.display());
     Ok(lines)
 }
@@ -88,8 +96,8 @@ pub(super) fn null_terminated(file: &Path) -> anyhow::Result<Vec<String>> {
 
     let mut values = Vec::new();
     for value in bytes.split(|byte| *byte == 0).filter(|value| !value.is_empty()) {
-        let text =
-            str::from_utf8(value).with_context(|| format!("-0: `{}` is not UTF-8", value.escape_ascii()))?;
+        let text = str::from_utf8(value)
+            .with_context(|| format!("-0: `{}` is not UTF-8", value.escape_ascii()))?;
         values.push(text.to_owned());
     }
     ensure!(!values.is_empty(), "-0: {} has no values", name_of(file));
@@ -102,7 +110,8 @@ pub(super) fn is_mark(word: &str) -> bool {
 
 /// Splits a command from its lists; `None` if it has none.
 fn split_lists(words: &[String]) -> Option<(&[String], &[String])> {
-    let is_parallel = |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
+    let is_parallel =
+        |word: &String| Path::new(word).file_name().is_some_and(|name| name == PARALLEL);
     let (command, lists) = words.split_at(words.iter().position(|word| is_mark(word))?);
     (!command.iter().any(is_parallel)).then_some((command, lists))
 }
@@ -111,8 +120,9 @@ pub(super) fn has_lists(command: &[String]) -> bool {
     split_lists(command).is_some()
 }
 
-/// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a `+` is paired with the list just before
-/// it; all other lists are combined in every possible way. `None`: the command has no list.
+/// Reads the lists after `:::` (words) and `::::` (files with one value per line). A list with a
+/// `+` is paired with the list just before it; all other lists are combined in every possible way.
+/// `None`: the command has no list.
 pub fn of_words(command: &[String]) -> anyhow::Result<Option<List>> {
     of_words_with(command, lines)
 }
@@ -124,7 +134,8 @@ pub(super) fn of_words_with(
 ) -> anyhow::Result<Option<List>> {
     let Some((command, mut rest)) = split_lists(command) else { return Ok(None) };
 
-    // A group is a list with the lists that are paired with it: one row of values for each position.
+    // A group is a list with the lists that are paired with it: one row of values for each
+    // position.
     let mut groups: Vec<Vec<Vec<String>>> = Vec::new();
     while let Some((mark, behind)) = rest.split_first() {
         let end = behind.iter().position(|word| is_mark(word)).unwrap_or(behind.len());
@@ -151,12 +162,16 @@ pub(super) fn of_words_with(
     Ok(Some(List { command: command.to_vec(), entries: combined(&groups)?, is_plain: false }))
 }
 
-/// Combines each row of each group with all rows of the others. The last group changes fastest. No group is empty.
+/// Combines each row of each group with all rows of the others. The last group changes fastest. No
+/// group is empty.
 fn combined(groups: &[Vec<Vec<String>>]) -> anyhow::Result<Vec<Vec<String>>> {
     let count = groups.iter().map(Vec::len).fold(1, usize::saturating_mul);
     ensure!(count <= LIST_TASKS_MAX, "these are {count} tasks; at most {LIST_TASKS_MAX}");
     let values = count * groups.iter().map(|rows| rows[0].len()).sum::<usize>();
-    ensure!(values <= VALUES_MAX, "these tasks have {values} values together; at most {VALUES_MAX}");
+    ensure!(
+        values <= VALUES_MAX,
+        "these tasks have {values} values together; at most {VALUES_MAX}"
+    );
     let entry = |number: usize| {
         let mut repeats = count;
         let rows = groups.iter().map(|rows| {
@@ -232,8 +247,14 @@ mod tests {
             assert_eq!(all(line), expected, "{line}");
         }
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(of_words(&words("nice /usr/bin/parallel x ::: a")).unwrap(), None, "that is its own list");
-        assert!(of_words(&words("x :::")).unwrap_err().to_string().contains("at least one argument"));
+        assert_eq!(
+            of_words(&words("nice /usr/bin/parallel x ::: a")).unwrap(),
+            None,
+            "that is its own list"
+        );
+        assert!(
+            of_words(&words("x :::")).unwrap_err().to_string().contains("at least one argument")
+        );
         let wide = format!("x{}{}", " ::: 0 1 2 3 4 5 6 7 8 9".repeat(6), " ::: a".repeat(200));
         assert!(of_words(&words(&wide)).unwrap_err().to_string().contains("values together"));
     }

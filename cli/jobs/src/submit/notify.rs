@@ -1,4 +1,5 @@
-//! `--notify`: a single-task job that starts when the submitted job ends, on the same pool and as the same user.
+//! `--notify`: a single-task job that starts when the submitted job ends, on the same pool and as
+//! the same user.
 
 use anyhow::{Context, ensure};
 use lote_api::submission::Notification;
@@ -6,9 +7,11 @@ use lote_shared::model::EnvironmentSetting;
 
 /// This metadata item of a notification job names the job that it reports on.
 pub use lote_shared::model::NOTIFY_METADATA as METADATA;
-/// This variable can replace `--notify`. A chat's webhook URL is a secret, and every user of a machine can read arguments.
+/// This variable can replace `--notify`. A chat's webhook URL is a secret, and every user of a
+/// machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";
-/// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers, so it needs no escaping.
+/// Posts the result in the JSON format of chat webhooks. The text has only job names and numbers,
+/// so it needs no escaping.
 const POST: &str = r#"text="{\"text\": \"$LOTE_AFTER\"}"
 if command -v curl >/dev/null; then
     printf 'url = "%s"\n' "$LOTE_NOTIFY" |
@@ -36,7 +39,10 @@ pub fn id(other: &str) -> String {
 /// The command that reports the end of the job `other`.
 pub fn of_job(notify: &str, other: &str) -> anyhow::Result<Notification> {
     let id = id(other);
-    ensure!(id.len() <= 64, "the job's name is too long for one more, `{id}`; --id gives it a shorter one");
+    ensure!(
+        id.len() <= 64,
+        "the job's name is too long for one more, `{id}`; --id gives it a shorter one"
+    );
     let (script, environment) = if is_url(notify) {
         (POST, vec![EnvironmentSetting { name: VARIABLE.to_owned(), value: quoted(notify)? }])
     } else {

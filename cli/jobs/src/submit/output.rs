@@ -18,8 +18,8 @@ const SECONDS: u32 = 60;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct OutputOptions {
-    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's number and `%N` its machine;
-    /// `{1}`, `{/.}` and `{sample}` are as in the command
+    /// Write standard output to this file; the tasks must run as your user. `{}` is the task's
+    /// number and `%N` its machine; `{1}`, `{/.}` and `{sample}` are as in the command
     #[arg(long, value_name = "PATH")]
     stdout: Option<String>,
     /// Write standard error to this file, which may be the file of --stdout
@@ -28,8 +28,8 @@ pub struct OutputOptions {
     /// Append to the files of --stdout and --stderr instead of replacing them
     #[arg(long)]
     append: bool,
-    /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds before [default: 60]. With `B:`, only the
-    /// main process gets it
+    /// Send a signal before --time-limit or a preemption ends the task: `USR1@120` is 120 seconds
+    /// before [default: 60]. With `B:`, only the main process gets it
     #[arg(long, value_name = "[B:]SIGNAL[@SECONDS]")]
     signal: Option<WarningSignal>,
     /// The `#SBATCH` line that names the files, unless the command line named them.
@@ -46,7 +46,8 @@ pub struct PatternValues<'a> {
 }
 
 impl PatternValues<'_> {
-    /// Expands Slurm's patterns. As in the script's Slurm variables, the job's id stands in for its number.
+    /// Expands Slurm's patterns. As in the script's Slurm variables, the job's id stands in for its
+    /// number.
     fn fill(&self, path: &str) -> String {
         let PatternValues { job, name, is_many } = self;
         patterns::fill(path, |letter| {
@@ -84,7 +85,9 @@ impl FromStr for WarningSignal {
                 let signal = signal.to_owned();
                 Ok(WarningSignal(WarnBefore { signal, seconds, shell_only: who.contains('B') }))
             }
-            _ => Err(format!("`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60")),
+            _ => Err(format!(
+                "`{text}` is no signal with seconds; write it like USR1@120 or B:TERM@60"
+            )),
         }
     }
 }
@@ -105,8 +108,15 @@ impl OutputOptions {
         self.stdout.is_some() || self.stderr.is_some()
     }
 
-    /// Adopts the output files that a script names, unless the command line has named any. Without an error file, stderr goes to the output file.
-    pub fn follow(&mut self, line: String, stdout: Option<String>, stderr: Option<String>, append: bool) {
+    /// Adopts the output files that a script names, unless the command line has named any. Without
+    /// an error file, stderr goes to the output file.
+    pub fn follow(
+        &mut self,
+        line: String,
+        stdout: Option<String>,
+        stderr: Option<String>,
+        append: bool,
+    ) {
         if self.is_typed() || (stdout.is_none() && stderr.is_none()) {
             return;
         }
@@ -124,13 +134,14 @@ impl OutputOptions {
     pub fn warning(&self, has_end: bool) -> anyhow::Result<Option<&WarnBefore>> {
         ensure!(
             has_end || self.signal.is_none(),
-            "--signal comes before the end of --time-limit, which is not given; add that or --preemptible"
+            "--signal comes before the end of --time-limit, which is not given; add that or \
+             --preemptible"
         );
         Ok(self.signal.as_ref().map(|WarningSignal(warning)| warning))
     }
 
-    /// The output files, relative to the task's working directory. A script's files are ignored if tasks run as another user, who should
-    /// not write to the submitter's folders.
+    /// The output files, relative to the task's working directory. A script's files are ignored if
+    /// tasks run as another user, who should not write to the submitter's folders.
     pub async fn files(
         &self,
         client: &Client,
@@ -139,12 +150,16 @@ impl OutputOptions {
         names: &PatternValues<'_>,
     ) -> anyhow::Result<Option<OutputTo>> {
         if !self.is_typed() {
-            ensure!(!self.append, "--append adds to the files of --stdout and --stderr, which are not given");
+            ensure!(
+                !self.append,
+                "--append adds to the files of --stdout and --stderr, which are not given"
+            );
             return Ok(None);
         }
         if let Some(line) = self.line.as_ref().filter(|_| person.is_some() && !place.is_shared()) {
             eprintln!(
-                "lote: `{line}` is not followed without --here; `lote job cat` shows what the tasks write"
+                "lote: `{line}` is not followed without --here; `lote job cat` shows what the \
+                 tasks write"
             );
             return Ok(None);
         }
@@ -154,19 +169,24 @@ impl OutputOptions {
             match &self.line {
                 Some(line) => {
                     eprintln!(
-                        "lote: `{line}` is not followed, as tasks run as {others}; `lote job cat` shows what they write, and --here has them run as you"
+                        "lote: `{line}` is not followed, as tasks run as {others}; `lote job cat` \
+                         shows what they write, and --here has them run as you"
                     );
                     return Ok(None);
                 }
                 None => bail!(
-                    "--stdout and --stderr name files of yours, and tasks run as {others}; --here has them run as you where workers allow it, \
-                     and `lote job cat` shows what others write"
+                    "--stdout and --stderr name files of yours, and tasks run as {others}; --here \
+                     has them run as you where workers allow it, and `lote job cat` shows what \
+                     others write"
                 ),
             }
         }
 
-        let files =
-            if self.line.is_some() { self.paths().map(|path| names.fill(&path)) } else { self.paths() };
+        let files = if self.line.is_some() {
+            self.paths().map(|path| names.fill(&path))
+        } else {
+            self.paths()
+        };
         absolute(files, &folder_of(place)?).map(Some)
     }
 
@@ -204,7 +224,10 @@ fn folder_of(place: &PlaceOptions) -> anyhow::Result<PathBuf> {
 fn absolute(mut files: OutputTo, folder: &Path) -> anyhow::Result<OutputTo> {
     for path in files.stdout.iter_mut().chain(&mut files.stderr) {
         let whole = std::path::absolute(folder.join(&*path))?.into_os_string();
-        *path = whole.into_string().ok().context("the path of --stdout and --stderr has to be UTF-8")?;
+        *path = whole
+            .into_string()
+            .ok()
+            .context("the path of --stdout and --stderr has to be UTF-8")?;
     }
     Ok(files)
 }
@@ -215,8 +238,9 @@ mod tests {
 
     #[test]
     fn patterns_of_scripts_are_ids() {
-        let fill =
-            |is_many, path: &str| PatternValues { job: "fit-1", name: Some("fit"), is_many }.fill(path);
+        let fill = |is_many, path: &str| {
+            PatternValues { job: "fit-1", name: Some("fit"), is_many }.fill(path)
+        };
         assert_eq!(fill(false, "slurm-%j.%N"), "slurm-fit-1.%N");
         assert_eq!(fill(true, "%x_%A_%a|%j"), "fit_fit-1_{}|fit-1_{}");
     }
@@ -234,7 +258,10 @@ mod tests {
             assert_eq!(text.parse(), expected, "{text}");
         }
         for wrong in ["", "USR9", "USR1@", "USR1@1m", "X:USR1", "USR1@70000"] {
-            assert!(wrong.parse::<WarningSignal>().unwrap_err().contains("like USR1@120"), "{wrong}");
+            assert!(
+                wrong.parse::<WarningSignal>().unwrap_err().contains("like USR1@120"),
+                "{wrong}"
+            );
         }
     }
 }

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PlaceOptions {
-    /// Run in the current folder, with your PATH and HOME. If the machines lack the folder, a snapshot is sent and results come back (`lote
-    /// docs folder`)
+    /// Run in the current folder, with your PATH and HOME. If the machines lack the folder, a
+    /// snapshot is sent and results come back (`lote docs folder`)
     #[arg(long)]
     here: bool,
     /// Run in this folder of the worker's machine
@@ -38,7 +38,8 @@ pub struct PlaceOptions {
     /// Set for `sbatch`, which prints no extra notes because programs parse its output.
     #[arg(skip)]
     is_batch: bool,
-    /// Whether `--export-all` skips the variables that describe the Slurm job in which this command runs.
+    /// Whether `--export-all` skips the variables that describe the Slurm job in which this command
+    /// runs.
     #[arg(skip)]
     skips_slurm_job: bool,
 }
@@ -46,8 +47,12 @@ pub struct PlaceOptions {
 impl PlaceOptions {
     /// Options to run in `folder` as the submitter. `exports` has the items of `sbatch --export`.
     pub fn of_batch<'a>(folder: PathBuf, exports: impl Iterator<Item = &'a str>) -> PlaceOptions {
-        let mut place =
-            PlaceOptions { here: true, cwd: Some(folder), is_batch: true, ..PlaceOptions::default() };
+        let mut place = PlaceOptions {
+            here: true,
+            cwd: Some(folder),
+            is_batch: true,
+            ..PlaceOptions::default()
+        };
         place.export(exports);
         place
     }
@@ -60,7 +65,8 @@ impl PlaceOptions {
         PlaceOptions { here: self.here || (runs_here && self.cwd.is_none()), ..self.clone() }
     }
 
-    /// Turns `--export-all` on, unless the user or a script has chosen the variables. Returns whether it did.
+    /// Turns `--export-all` on, unless the user or a script has chosen the variables. Returns
+    /// whether it did.
     pub(super) fn export_all_by_default(&mut self) -> bool {
         self.is_export_implied = !(self.export_all || self.no_export_all || self.is_batch);
         self.export_all |= self.is_export_implied;
@@ -95,11 +101,13 @@ impl PlaceOptions {
 
     /// Whether a variable has this value only because `--export-all` has copied it.
     pub(super) fn is_inherited(&self, name: &str, value: &str) -> bool {
-        let is_named = self.variables.iter().any(|variable| variable.split('=').next() == Some(name));
+        let is_named =
+            self.variables.iter().any(|variable| variable.split('=').next() == Some(name));
         self.export_all && !is_named && std::env::var(name).is_ok_and(|own| own == value)
     }
 
-    /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command line takes precedence.
+    /// Applies the items of `sbatch --export`: `ALL`, `NONE`, `NAME` and `NAME=VALUE`. The command
+    /// line takes precedence.
     pub fn export<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
         for name in names {
             match name.to_uppercase().as_str() {
@@ -112,7 +120,8 @@ impl PlaceOptions {
         }
     }
 
-    /// The working directory of a task's process. With `--here`, the process also inherits our umask.
+    /// The working directory of a task's process. With `--here`, the process also inherits our
+    /// umask.
     pub fn process(&self) -> anyhow::Result<Process> {
         Ok(Process {
             folder: self.folder()?,
@@ -122,12 +131,13 @@ impl PlaceOptions {
         })
     }
 
-    /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`, single variables. `key` is the account key,
-    /// which is withheld.
+    /// Merges the tasks' variables; later sources win: `--export-all`, `--here`, `--env-file`,
+    /// single variables. `key` is the account key, which is withheld.
     pub fn environment(&self, key: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let mut found = BTreeMap::new();
         if self.export_all {
-            let own = exported().filter(|(name, _)| is_exported(name) || name.starts_with(FUNCTION));
+            let own =
+                exported().filter(|(name, _)| is_exported(name) || name.starts_with(FUNCTION));
             let own = own.filter(|(name, _)| !(self.skips_slurm_job && is_of_a_job(name)));
             let (secret, own): (Vec<_>, Vec<_>) =
                 own.partition(|(name, value)| secrets::is_variable(name, value, key));
@@ -200,7 +210,8 @@ fn as_name(name: &str) -> anyhow::Result<String> {
     Ok(name.to_owned())
 }
 
-/// Whether a variable is copied to tasks. Variables that nodes set, or that describe this shell, are not.
+/// Whether a variable is copied to tasks. Variables that nodes set, or that describe this shell,
+/// are not.
 fn is_exported(name: &str) -> bool {
     const OF_THE_SHELL: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
     is_name(name) && !OF_THE_SHELL.contains(&name) && !name.starts_with("AZ_BATCH_")
@@ -213,7 +224,8 @@ mod tests {
     #[test]
     fn variables_come_from_where_they_are_named() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "\u{feff}# of the studio\r\nexport LICENCE='a b'\r\n\r\nCORES=4\n").unwrap();
+        std::fs::write(&file, "\u{feff}# of the studio\r\nexport LICENCE='a b'\r\n\r\nCORES=4\n")
+            .unwrap();
         let place = PlaceOptions {
             env_file: Some(file.path().to_owned()),
             variables: vec!["CORES=8".to_owned(), "EMPTY=".to_owned()],
@@ -224,7 +236,8 @@ mod tests {
         let expected = [("CORES", "8"), ("EMPTY", ""), ("LICENCE", "a b")];
         assert_eq!(found, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         let wrong = |variable: &str| {
-            PlaceOptions { variables: vec![variable.to_owned()], ..PlaceOptions::default() }.environment("")
+            PlaceOptions { variables: vec![variable.to_owned()], ..PlaceOptions::default() }
+                .environment("")
         };
         assert!(wrong("a-b=1").unwrap_err().to_string().contains("`a-b` cannot be the name"));
         assert!(wrong("LOTE_SURELY_NOT_SET").unwrap_err().to_string().contains("not set here"));
@@ -235,7 +248,8 @@ mod tests {
     #[test]
     fn a_plain_command_needs_no_process() {
         assert_eq!(PlaceOptions::default().process().unwrap(), Process::default());
-        let there = PlaceOptions { cwd: Some("/x".into()), ..PlaceOptions::default() }.process().unwrap();
+        let there =
+            PlaceOptions { cwd: Some("/x".into()), ..PlaceOptions::default() }.process().unwrap();
         assert_eq!(there, Process { folder: Some("/x".to_owned()), ..Process::default() });
     }
 }

@@ -1,4 +1,5 @@
-//! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks run.
+//! Fills the [`Submission`] of a command from its options, and finds where and as whom its tasks
+//! run.
 
 use super::output::{self, PatternValues};
 use super::place::PlaceOptions;
@@ -22,7 +23,8 @@ pub struct Destination {
     /// The result of fetching the pool, which may not exist yet.
     pub found: anyhow::Result<Value>,
     pub place: PlaceOptions,
-    /// The container to which `--folder` is uploaded as a tree (packed folder), if the workers can unpack trees.
+    /// The container to which `--folder` is uploaded as a tree (packed folder), if the workers can
+    /// unpack trees.
     pub trees: Option<String>,
     pub person: Option<Person>,
 }
@@ -31,7 +33,9 @@ impl Destination {
     pub async fn find(client: &Client, submit: &Submit) -> anyhow::Result<Destination> {
         let known = submit.batch.as_ref().and_then(|batch| batch.pool_slots);
         let (pool, found) = match &submit.pool {
-            Some(pool) if known.is_some() => (pool.clone(), Ok(json!({ "taskSlotsPerNode": known }))),
+            Some(pool) if known.is_some() => {
+                (pool.clone(), Ok(json!({ "taskSlotsPerNode": known })))
+            }
             Some(pool) => (pool.clone(), client.get(&format!("/pools/{}", part(pool))).await),
             None => {
                 let only = pools::only(client, &submit.common.data_dir).await?;
@@ -44,7 +48,9 @@ impl Destination {
         };
 
         let mut place = match &found {
-            Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => submit.place.on(pool),
+            Ok(pool) if submit.carried.is_nothing() && submit.image.is_none() => {
+                submit.place.on(pool)
+            }
             _ => submit.place.clone(),
         };
 
@@ -64,7 +70,8 @@ impl Destination {
         } else if submit.carried.inputs.is_empty() {
             Person::signed_in(client)
         } else {
-            // A voucher (a worker's proof of who submitted what) cannot cover files that are already in a storage container.
+            // A voucher (a worker's proof of who submitted what) cannot cover files that are
+            // already in a storage container.
             None
         };
         Ok(Destination { pool, found, place, trees: None, person })
@@ -73,7 +80,9 @@ impl Destination {
     /// The slots that each task takes.
     fn slots(&self, submit: &Submit) -> Option<u16> {
         match (&submit.batch, &self.found) {
-            (Some(batch), Ok(pool)) if batch.takes_node => pool["taskSlotsPerNode"].as_u64()?.try_into().ok(),
+            (Some(batch), Ok(pool)) if batch.takes_node => {
+                pool["taskSlotsPerNode"].as_u64()?.try_into().ok()
+            }
             _ => Some(submit.slots),
         }
     }
@@ -118,8 +127,11 @@ impl PreparedJob {
         }
 
         let can_be_vouched = || place.is_here() || program.files.can_be_summed();
-        let person =
-            if destination.person.is_some() && can_be_vouched() { destination.person.clone() } else { None };
+        let person = if destination.person.is_some() && can_be_vouched() {
+            destination.person.clone()
+        } else {
+            None
+        };
         let mut process = Process { start: program.start, ..place.process()? };
         if person.is_some() || submit.batch.is_some() {
             program.protect_inputs(&mut process)?;
@@ -133,7 +145,8 @@ impl PreparedJob {
 
         let mut environment = place.environment(&client.secret())?;
         script_variables::add(&mut environment, submit, destination, &id)?;
-        let settings = environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
+        let settings =
+            environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value });
         let (functions, environment) =
             settings.partition(|setting| setting.name.starts_with(FUNCTION_PREFIX));
 
@@ -145,8 +158,8 @@ impl PreparedJob {
 
         let notification = submit.notify.as_ref().map(|notify| notify::of_job(notify, &id));
         let request = submit.wants.request();
-        let has_end =
-            submit.time_limit.is_some() || request.as_ref().is_some_and(|demand| demand.is_preemptible);
+        let has_end = submit.time_limit.is_some()
+            || request.as_ref().is_some_and(|demand| demand.is_preemptible);
         let mut submission = Submission {
             is_person_optional: !place.is_here() && process.output.is_none(),
             key: uuid::Uuid::new_v4().simple().to_string(),

@@ -16,7 +16,8 @@ impl FromStr for MemoryGrowth {
     type Err = String;
 
     fn from_str(text: &str) -> Result<MemoryGrowth, String> {
-        let times = text.trim_start_matches('x').parse().ok().filter(|times| (2..=16).contains(times));
+        let times =
+            text.trim_start_matches('x').parse().ok().filter(|times| (2..=16).contains(times));
         times.map(MemoryGrowth).ok_or_else(|| format!("`{text}` must be x2 to x16"))
     }
 }
@@ -44,16 +45,19 @@ impl FromStr for Gpus {
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct ResourceOptions {
-    /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks share the cores]
+    /// Cores reserved for each task [default: 1 in a pool of machines; in a pool of slots, tasks
+    /// share the cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub cores: Option<u32>,
-    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: the pool's, or no limit]
+    /// Memory reserved for each task, e.g. 4G or 500M. A task that uses more is ended [default: the
+    /// pool's, or no limit]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<Memory>,
     /// GPUs for each task, e.g. 2, or a100:2 for a type; their numbers are in CUDA_VISIBLE_DEVICES
     #[arg(long, value_name = "[TYPE:]N")]
     pub gpus: Option<Gpus>,
-    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of slots, a node
+    /// Give each task a machine to itself, with all of its cores and GPUs; in a pool of slots, a
+    /// node
     #[arg(long)]
     pub exclusive: bool,
     /// Run on idle capacity; tasks are requeued when other jobs need it
@@ -68,7 +72,8 @@ pub struct ResourceOptions {
     /// Run only on hosts with all of these labels (`lote worker --label`); `a|b` is one of two
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     label: Vec<String>,
-    /// Restart tasks that ran out of memory with their memory multiplied by this factor, e.g. x2, up to the largest machine's memory
+    /// Restart tasks that ran out of memory with their memory multiplied by this factor, e.g. x2,
+    /// up to the largest machine's memory
     #[arg(long, value_name = "xN", requires = "memory")]
     retry_memory: Option<MemoryGrowth>,
     /// Limits that each task counts against while it runs (`lote limit set NAME N`)

@@ -6,10 +6,12 @@ use lote_client::Client;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct StoreOptions {
-    /// When a task ends, store its files that match, e.g. `out/*.png`, in the cluster's storage, below `JOB/TASK/`
+    /// When a task ends, store its files that match, e.g. `out/*.png`, in the cluster's storage,
+    /// below `JOB/TASK/`
     #[arg(long = "store", value_name = "PATTERN")]
     patterns: Vec<String>,
-    /// Container for --store, which is created if it is missing [default: results, or for a person lote-results-ID, with the user id]
+    /// Container for --store, which is created if it is missing [default: results, or for a person
+    /// lote-results-ID, with the user id]
     #[arg(long, value_name = "CONTAINER")]
     store_in: Option<String>,
 }
@@ -19,7 +21,8 @@ impl StoreOptions {
         self.patterns.is_empty()
     }
 
-    /// Requests storage access for `--store`, and returns the settings with which each task uploads its output files.
+    /// Requests storage access for `--store`, and returns the settings with which each task uploads
+    /// its output files.
     pub async fn files(&self, client: &Client) -> anyhow::Result<Option<Store>> {
         if self.is_nothing() {
             return Ok(None);

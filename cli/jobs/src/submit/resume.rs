@@ -1,4 +1,5 @@
-//! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the commands that still have to run.
+//! `--resume`: compares a submission's commands with the job's existing tasks, and keeps only the
+//! commands that still have to run.
 
 use super::TaskSet;
 use anyhow::{Context, ensure};
@@ -26,7 +27,8 @@ impl ResumedJob {
         job: &str,
         task_set: &mut TaskSet,
     ) -> anyhow::Result<Option<ResumedJob>> {
-        // Get the new run's id before listing the tasks, so that a concurrent run that the list misses causes an id conflict.
+        // Get the new run's id before listing the tasks, so that a concurrent run that the list
+        // misses causes an id conflict.
         let run = match client.get(&format!("/lote/jobs/{}/resume", part(job))).await {
             Err(error) if code_of(&error) == "JobNotFound" => return Ok(None),
             answer => serde_json::from_value(answer?).context("reading the cluster's answer")?,
@@ -44,7 +46,8 @@ impl ResumedJob {
         let others = earlier.unmatched.values().filter(|row| must_run(row)).count();
         if others > 0 {
             eprintln!(
-                "lote: the job still counts {others} task(s) that did not succeed and are not among these commands"
+                "lote: the job still counts {others} task(s) that did not succeed and are not \
+                 among these commands"
             );
         }
         Ok(Some(ResumedJob { run, resume: Resume { job: job.to_owned(), ids } }))
@@ -78,12 +81,18 @@ struct Earlier<'a> {
 
 impl<'a> Earlier<'a> {
     fn of(rows: &'a [TaskRow]) -> Earlier<'a> {
-        Earlier { rows, unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(), done: 0 }
+        Earlier {
+            rows,
+            unmatched: rows.iter().map(|row| (row.id.as_str(), row)).collect(),
+            done: 0,
+        }
     }
 
-    /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of inputs.
+    /// Keeps only the tasks that have to run. Returns their ids if the tasks come from a list of
+    /// inputs.
     fn narrow(&mut self, task_set: &mut TaskSet) -> anyhow::Result<Vec<u64>> {
-        let script = if task_set.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
+        let script =
+            if task_set.command.is_empty() { vec![SCRIPT_FILE.to_owned()] } else { Vec::new() };
         let command = [&script[..], &task_set.command].concat();
         match &mut task_set.tasks {
             Tasks::List { entries, .. } => return Ok(self.narrow_list(entries, &script)),
@@ -93,7 +102,8 @@ impl<'a> Earlier<'a> {
                 for range in std::mem::take(ranges) {
                     for number in range.numbers() {
                         let id = format!("{number:0width$}", width = *width);
-                        let command: Vec<String> = command.iter().map(|word| fill_plain(word, &id)).collect();
+                        let command: Vec<String> =
+                            command.iter().map(|word| fill_plain(word, &id)).collect();
                         if self.runs_as(&id, &command)? {
                             append(ranges, number);
                         }
@@ -123,7 +133,8 @@ impl<'a> Earlier<'a> {
         Ok(true)
     }
 
-    /// Keeps the entries that have to run; a duplicate entry needs its own task. `script` has the words that precede each entry's command.
+    /// Keeps the entries that have to run; a duplicate entry needs its own task. `script` has the
+    /// words that precede each entry's command.
     fn narrow_list(&mut self, entries: &mut Vec<Entry>, script: &[String]) -> Vec<u64> {
         let mut settled: BTreeMap<_, Vec<&TaskRow>> = BTreeMap::new();
         let mut failed: BTreeMap<&str, VecDeque<&TaskRow>> = BTreeMap::new();
@@ -134,7 +145,8 @@ impl<'a> Earlier<'a> {
                 settled.entry((row.input_or_id().to_owned(), words(row))).or_default().push(row)
             }
         }
-        let mut highest = self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);
+        let mut highest =
+            self.rows.iter().filter_map(|row| row.id.parse::<u64>().ok()).max().unwrap_or(0);
         let mut ids = Vec::new();
         entries.retain(|entry| {
             let key = (entry.name.clone(), [script, &entry.command].concat());
@@ -142,9 +154,11 @@ impl<'a> Earlier<'a> {
                 self.done += u64::from(row.status == TaskStatus::Done);
                 return false;
             }
-            // A corrected command replaces the failed task with the same input, so that the job can succeed.
+            // A corrected command replaces the failed task with the same input, so that the job can
+            // succeed.
             let replaced = failed.get_mut(entry.name.as_str()).and_then(VecDeque::pop_front);
-            let id = replaced.and_then(|row| self.unmatched.remove(row.id.as_str())?.id.parse().ok());
+            let id =
+                replaced.and_then(|row| self.unmatched.remove(row.id.as_str())?.id.parse().ok());
             highest += u64::from(id.is_none());
             ids.push(id.unwrap_or(highest));
             true
@@ -153,10 +167,13 @@ impl<'a> Earlier<'a> {
     }
 }
 
-/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same space whatever its length.
+/// Adds a number to the ranges. Extends the last range if possible, because a range takes the same
+/// space whatever its length.
 fn append(ranges: &mut Vec<Range>, number: u64) {
     match ranges.last_mut() {
-        Some(range) if number > range.last && (range.count() == 1 || number - range.last == range.step) => {
+        Some(range)
+            if number > range.last && (range.count() == 1 || number - range.last == range.step) =>
+        {
             (range.step, range.last) = (number - range.last, number);
         }
         _ => ranges.push(Range { first: number, last: number, step: 1 }),

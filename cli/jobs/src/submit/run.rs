@@ -1,5 +1,5 @@
-//! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit code, and a signal that ends `lote`
-//! also ends the command.
+//! `lote run`: runs a command on a pool as if it were local. It forwards input, output and the exit
+//! code, and a signal that ends `lote` also ends the command.
 
 use super::{Submit, dry_run, input, make, named, new_name, script_options};
 use crate::files::collect;
@@ -41,8 +41,9 @@ pub async fn main(mut submit: Submit) -> anyhow::Result<ExitCode> {
     code_of_task(&task)
 }
 
-/// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit code for an interrupting signal. For a
-/// job from Slurm's commands, `begins` is called when the task has started.
+/// Creates the job, and prints its task's output until the task ends. Returns the task, or the exit
+/// code for an interrupting signal. For a job from Slurm's commands, `begins` is called when the
+/// task has started.
 pub async fn attend(
     client: &Client,
     submit: &mut Submit,
@@ -71,14 +72,17 @@ pub async fn attend(
     }
 }
 
-/// Creates the job, and waits for its start if it has a terminal or is from Slurm's commands. Returns the job's id and the signal listener,
-/// or an exit code if a signal arrived first.
+/// Creates the job, and waits for its start if it has a terminal or is from Slurm's commands.
+/// Returns the job's id and the signal listener, or an exit code if a signal arrived first.
 pub async fn begin(
     client: &Client,
     submit: &mut Submit,
 ) -> anyhow::Result<ControlFlow<ExitCode, (String, Interrupts)>> {
     ensure!(!submit.resume, "--resume is an option of `lote job submit`");
-    let job = submit.id.get_or_insert_with(|| submit.name.as_deref().map_or_else(new_name, named)).clone();
+    let job = submit
+        .id
+        .get_or_insert_with(|| submit.name.as_deref().map_or_else(new_name, named))
+        .clone();
     submit.wait = true;
     // Catch signals from here on, because there may be a job to cancel.
     let mut ends = Interrupts::listen()?;
@@ -86,7 +90,9 @@ pub async fn begin(
     let started = async {
         make(client, submit).await?;
         if let Some(patience) = submit.batch.as_ref().and_then(|batch| batch.patience)
-            && tokio::time::timeout(patience, follow::task::started(client, &job, "1")).await.is_err()
+            && tokio::time::timeout(patience, follow::task::started(client, &job, "1"))
+                .await
+                .is_err()
             && client
                 .jobs(query.clone())
                 .await?
@@ -102,8 +108,12 @@ pub async fn begin(
         if submit.terminal.is_some() || submit.batch.is_some() {
             follow::task::started(client, &job, "1").await?;
         }
-        // Wait for the real start: a multi-node task counts as running while its machines are still connecting.
-        if submit.batch.as_ref().is_some_and(|batch| batch.order.nodes > 1 || batch.divisible.is_some())
+        // Wait for the real start: a multi-node task counts as running while its machines are still
+        // connecting.
+        if submit
+            .batch
+            .as_ref()
+            .is_some_and(|batch| batch.order.nodes > 1 || batch.divisible.is_some())
             || submit.wants.ranks.is_some()
         {
             client.jobs_once_started(query, |_, _| true).await?;

@@ -23,7 +23,8 @@ pub async fn send(
     submit.take_input()?;
     script_options::pass_over(submit, "a schedule");
     let mut destination = Destination::find(client, submit).await?;
-    // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to a folder that the machines may lack.
+    // A schedule takes no snapshot, so a pool's default of --here must not send a person's jobs to
+    // a folder that the machines may lack.
     if destination.person.is_some() && destination.place.is_here() && !submit.place.is_here() {
         destination.person = Person::signed_in(client);
         destination.place = submit.place.clone();
@@ -37,8 +38,8 @@ pub async fn send(
     let body = vouched_body(prepared.person.as_ref(), &request).await?;
     let answer = match repeating(|| client.make_repeatable(PATH, &body, &request.id)).await {
         Err(error) if NO_ROUTE.contains(&code_of(&error)) => bail!(
-            "the coordinator is older than this `lote` and cannot take its schedules; upgrade the coordinator, or use \
-             the `lote` of the coordinator's build"
+            "the coordinator is older than this `lote` and cannot take its schedules; upgrade the \
+             coordinator, or use the `lote` of the coordinator's build"
         ),
         answer => answer?,
     };
@@ -59,7 +60,10 @@ fn unfit_option(submit: &Submit) -> Option<UnfitOption> {
         (submit.is_many(), UnfitOption::SeveralTasks),
         (submit.max_parallel.is_some(), UnfitOption::MaxParallel),
         (waits, UnfitOption::StartConditions),
-        (submit.wants.request().is_some_and(|demand| demand.is_preemptible), UnfitOption::Preemptible),
+        (
+            submit.wants.request().is_some_and(|demand| demand.is_preemptible),
+            UnfitOption::Preemptible,
+        ),
         (!submit.stored.is_nothing(), UnfitOption::Store),
         (submit.bringing.is_typed(), UnfitOption::Snapshot),
         (submit.wait || !submit.collect.is_empty(), UnfitOption::Wait),

@@ -1,12 +1,15 @@
 //! Applies the `#SBATCH` lines of a script to the options of `lote job submit`.
 //!
-//! [`super::slurm`] reads them. This module says which directives the command passes to it, and with which defaults; released scripts rely
-//! on both. Options on the command line override the script's.
+//! [`super::slurm`] reads them. This module says which directives the command passes to it, and
+//! with which defaults; released scripts rely on both. Options on the command line override the
+//! script's.
 
 use super::Submit;
 use super::after::After;
 use super::slurm::dependency::JobNaming;
-use super::slurm::{Directive, Directives, JobRequest, RequestDefaults, directives, foreign_directive};
+use super::slurm::{
+    Directive, Directives, JobRequest, RequestDefaults, directives, foreign_directive,
+};
 use anyhow::bail;
 use lote_client::text;
 use lote_shared::clock;
@@ -59,7 +62,8 @@ const REFUSED: [(&str, &str); 6] = [
     ("input", "have the script read the file, or use `lote slurm sbatch`"),
     (
         "nodes",
-        "a task runs on one machine; --array and --each spread many, and `lote slurm sbatch` spans machines",
+        "a task runs on one machine; --array and --each spread many, and `lote slurm sbatch` \
+         spans machines",
     ),
     ("wrap", "write the command into the script"),
 ];
@@ -107,10 +111,16 @@ impl SubmittedScript {
 
         if let Some((line, text)) = foreign_directive(&text) {
             eprintln!(
-                "lote: line {line} of the script, `{text}`, and others like it are not followed; `lote job submit --help` has the options"
+                "lote: line {line} of the script, `{text}`, and others like it are not followed; \
+                 `lote job submit --help` has the options"
             );
         }
-        Some(SubmittedScript { text, kind: ScriptKind::Plain, job_name: None, order: Order::default() })
+        Some(SubmittedScript {
+            text,
+            kind: ScriptKind::Plain,
+            job_name: None,
+            order: Order::default(),
+        })
     }
 }
 
@@ -119,7 +129,8 @@ pub fn pass_over(submit: &mut Submit, submitter: &str) {
     let Some(mut script) = SubmittedScript::read(submit) else { return };
     if !directives(&script.text).is_empty() {
         eprintln!(
-            "lote: {submitter} does not follow the #SBATCH lines of the script; `lote job submit --wait` does"
+            "lote: {submitter} does not follow the #SBATCH lines of the script; `lote job submit \
+             --wait` does"
         );
         script.kind = ScriptKind::DirectivesIgnored;
     }
@@ -148,7 +159,12 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     }
     adopt_start(submit, &request.start)?;
     if let Some(directive) = followed.last("output").or(followed.last("error")) {
-        submit.streams.follow(directive.to_string(), request.stdout, request.stderr, request.appends);
+        submit.streams.follow(
+            directive.to_string(),
+            request.stdout,
+            request.stderr,
+            request.appends,
+        );
     }
     match request.signal {
         Some(signal) if signal.is_for_shell() => submit.streams.warn(signal),
@@ -164,13 +180,19 @@ pub fn follow(submit: &mut Submit) -> anyhow::Result<()> {
     }
 
     let kind = ScriptKind::DirectivesFollowed;
-    submit.script = Some(SubmittedScript { kind, job_name: request.name, order: size.order, ..script });
+    submit.script =
+        Some(SubmittedScript { kind, job_name: request.name, order: size.order, ..script });
     Ok(())
 }
 
 /// Divides the directives into those to follow and those to name in a note.
-fn select(mut all: Vec<Directive>, submit: &Submit) -> anyhow::Result<(Directives, Vec<Directive>)> {
-    all.retain(|directive| directive.option != "nodes" || !["1", "1-1"].contains(&directive.value.as_str()));
+fn select(
+    mut all: Vec<Directive>,
+    submit: &Submit,
+) -> anyhow::Result<(Directives, Vec<Directive>)> {
+    all.retain(|directive| {
+        directive.option != "nodes" || !["1", "1-1"].contains(&directive.value.as_str())
+    });
     for directive in &all {
         if let Some((_, remedy)) = REFUSED.iter().find(|(option, _)| *option == directive.option) {
             bail!("{} has no equal here: {remedy}", directive.at());
@@ -186,9 +208,11 @@ fn select(mut all: Vec<Directive>, submit: &Submit) -> anyhow::Result<(Directive
         all.take("dependency");
     }
 
-    let has_end = submit.time_limit.is_some() || submit.wants.preemptible || all.time_limit_s()?.is_some();
+    let has_end =
+        submit.time_limit.is_some() || submit.wants.preemptible || all.time_limit_s()?.is_some();
     let is_followed = |option: &str| FOLLOWED.contains(&option) && (has_end || option != "signal");
-    let (followed, ignored) = all.0.into_iter().partition(|directive| is_followed(&directive.option));
+    let (followed, ignored) =
+        all.0.into_iter().partition(|directive| is_followed(&directive.option));
     Ok((Directives(followed), ignored))
 }
 
@@ -196,7 +220,8 @@ fn adopt_start(submit: &mut Submit, start: &StartConditions) -> anyhow::Result<(
     for dependency in &start.after {
         let OtherJob::Id(id) = &dependency.on else {
             bail!(
-                "`#SBATCH --dependency=singleton` has no equal here: use --after JOB, or `lote slurm sbatch`"
+                "`#SBATCH --dependency=singleton` has no equal here: use --after JOB, or `lote \
+                 slurm sbatch`"
             );
         };
         submit.after.push(After { id: id.to_string(), task: None, until: dependency.until });
@@ -208,11 +233,13 @@ fn adopt_start(submit: &mut Submit, start: &StartConditions) -> anyhow::Result<(
 }
 
 fn with_equivalents(ignored: &[Directive]) -> String {
-    let name =
-        |directive: &Directive| match EQUIVALENTS.iter().find(|(option, _)| *option == directive.option) {
-            Some((_, equivalent)) => format!("{directive} (here: {equivalent})"),
-            None => directive.to_string(),
-        };
+    let name = |directive: &Directive| match EQUIVALENTS
+        .iter()
+        .find(|(option, _)| *option == directive.option)
+    {
+        Some((_, equivalent)) => format!("{directive} (here: {equivalent})"),
+        None => directive.to_string(),
+    };
     ignored.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
@@ -231,7 +258,8 @@ mod tests {
 
     /// Applies a script with these lines to the options that are typed after `lote job submit`.
     fn followed(typed: &str, lines: &str) -> anyhow::Result<Submit> {
-        let mut submit = Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
+        let mut submit =
+            Typed::parse_from(["lote"].into_iter().chain(typed.split_whitespace())).submit;
         let lines: String = lines.split('|').map(|line| format!("#SBATCH {line}\n")).collect();
         submit.input = Some(format!("#!/bin/bash\n{lines}true\n").into());
         follow(&mut submit).map(|()| submit)
@@ -239,7 +267,8 @@ mod tests {
 
     #[test]
     fn lines_fill_in_what_was_not_typed() {
-        let all = "--job-name=fit|--array=1-9:2%3|--time=1:30:00 --cpus-per-task=4|--mem-per-cpu=1G|--gres=gpu:a100:2|-d afterok:a:b,afterany:c";
+        let all = "--job-name=fit|--array=1-9:2%3|--time=1:30:00 \
+                   --cpus-per-task=4|--mem-per-cpu=1G|--gres=gpu:a100:2|-d afterok:a:b,afterany:c";
         let submit = followed("", all).unwrap();
         assert_eq!(submit.array.as_ref().map(Numbers::count), Some(5));
         assert_eq!((submit.max_parallel, submit.time_limit), (Some(3), Some(Seconds(5_400))));
@@ -252,7 +281,10 @@ mod tests {
 
         let typed = followed("--array 7 --time-limit 5s --cores 2 --after x", all).unwrap();
         assert_eq!((typed.array.as_ref().map(Numbers::count), typed.max_parallel), (Some(1), None));
-        assert_eq!((typed.time_limit, typed.wants.cores, typed.after.len()), (Some(Seconds(5)), Some(2), 1));
+        assert_eq!(
+            (typed.time_limit, typed.wants.cores, typed.after.len()),
+            (Some(Seconds(5)), Some(2), 1)
+        );
         assert_eq!(typed.wants.memory, "2G".parse().ok());
         assert!(followed("", "--hold").unwrap().when.hold);
         let parallel = followed("", "-N1 -n 4|--mem=0").unwrap();
@@ -274,7 +306,8 @@ mod tests {
         for (line, why) in [
             (
                 "--nodes=2",
-                "line 2 of the script, `#SBATCH --nodes=2` has no equal here: a task runs on one machine",
+                "line 2 of the script, `#SBATCH --nodes=2` has no equal here: a task runs on one \
+                 machine",
             ),
             ("hetjob", "submit a job for each part"),
             ("--begin=now+60", "take the line out"),

@@ -1,6 +1,7 @@
 //! Chooses which of Slurm's variables a script gets from `lote job submit` and `lote run`.
 //!
-//! The values come from the table that also serves `sbatch`. They are sent with the job, so those that describe the machine are missing.
+//! The values come from the table that also serves `sbatch`. They are sent with the job, so those
+//! that describe the machine are missing.
 
 use super::Submit;
 use super::prepare::Destination;
@@ -10,7 +11,8 @@ use lote_shared::spec::slurm::Order;
 use lote_shared::spec::slurm::variables::{self, JobFacts};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it runs under Slurm.
+/// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it
+/// runs under Slurm.
 const OF_ANY_ARRAY: [&str; 5] = [
     "SLURM_ARRAY_JOB_ID",
     "SLURM_ARRAY_TASK_COUNT",
@@ -21,7 +23,8 @@ const OF_ANY_ARRAY: [&str; 5] = [
 /// Scripts expect these to be missing unless their option was given.
 const OPTIONAL: [&str; 3] = ["SLURM_ARRAY_TASK_ID", "SLURM_CPUS_PER_TASK", "SLURM_NTASKS"];
 
-/// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that the script reads in vain.
+/// Adds Slurm's variables to the environment of the job `id`, and tells the user about those that
+/// the script reads in vain.
 pub(super) fn add(
     environment: &mut BTreeMap<String, String>,
     submit: &Submit,
@@ -35,7 +38,9 @@ pub(super) fn add(
         let is_wanted = match script.kind {
             ScriptKind::Plain => named.contains(name) && OF_ANY_ARRAY.contains(&name),
             ScriptKind::DirectivesIgnored => named.contains(name),
-            ScriptKind::DirectivesFollowed => named.contains(name) || !misleads_launchers(name, submit),
+            ScriptKind::DirectivesFollowed => {
+                named.contains(name) || !misleads_launchers(name, submit)
+            }
         };
         let is_set_by_user =
             environment.get(name).is_some_and(|set| !destination.place.is_inherited(name, set));
@@ -44,12 +49,15 @@ pub(super) fn add(
         }
     }
 
-    let needed = mentions(&script.text).filter_map(|(name, has_default)| (!has_default).then_some(name));
-    let missing: BTreeSet<&str> =
-        needed.filter(|name| !environment.contains_key(*name) && !OPTIONAL.contains(name)).collect();
+    let needed =
+        mentions(&script.text).filter_map(|(name, has_default)| (!has_default).then_some(name));
+    let missing: BTreeSet<&str> = needed
+        .filter(|name| !environment.contains_key(*name) && !OPTIONAL.contains(name))
+        .collect();
     if script.kind != ScriptKind::Plain && !missing.is_empty() {
         eprintln!(
-            "lote: the script reads what is not set here: {}; --env sets it, and `lote slurm sbatch` sets more",
+            "lote: the script reads what is not set here: {}; --env sets it, and `lote slurm \
+             sbatch` sets more",
             Vec::from_iter(missing).join(", ")
         );
     }
@@ -58,7 +66,8 @@ pub(super) fn add(
 
 fn misleads_launchers(name: &str, submit: &Submit) -> bool {
     match name {
-        // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of nodes.
+        // Open MPI's `mpirun` recognises Slurm by this old name, and then fails without a list of
+        // nodes.
         "SLURM_JOBID" => true,
         // `srun` would leave the other cores of the machine idle.
         "SLURM_CPUS_ON_NODE" | "SLURM_JOB_CPUS_PER_NODE" => submit.wants.exclusive,
@@ -66,7 +75,8 @@ fn misleads_launchers(name: &str, submit: &Submit) -> bool {
     }
 }
 
-/// All variables that are known at submission. The worker expands the `$AZ_BATCH_…` in their values.
+/// All variables that are known at submission. The worker expands the `$AZ_BATCH_…` in their
+/// values.
 fn values(
     script: &SubmittedScript,
     submit: &Submit,
@@ -76,7 +86,10 @@ fn values(
     let order = Order {
         name: submit.job_name().unwrap_or(id).to_owned(),
         partition: destination.pool.clone(),
-        submit_dir: destination.place.folder()?.unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
+        submit_dir: destination
+            .place
+            .folder()?
+            .unwrap_or_else(|| "$AZ_BATCH_TASK_WORKING_DIR".to_owned()),
         array: submit
             .array
             .clone()
@@ -86,19 +99,23 @@ fn values(
 
     let is_array = submit.array.is_some() || submit.list_file().is_some();
     // Scripts name files after the job id, so each task of an array needs its own.
-    let job_id = if is_array { "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}" } else { "$AZ_BATCH_JOB_ID" };
+    let job_id =
+        if is_array { "${AZ_BATCH_JOB_ID}_${AZ_BATCH_TASK_ID}" } else { "$AZ_BATCH_JOB_ID" };
     let facts = JobFacts {
         job_id: job_id.to_owned(),
-        array_ids: is_array.then(|| ("$AZ_BATCH_JOB_ID".to_owned(), "$AZ_BATCH_TASK_ID".to_owned())),
+        array_ids: is_array
+            .then(|| ("$AZ_BATCH_JOB_ID".to_owned(), "$AZ_BATCH_TASK_ID".to_owned())),
         cores_per_node: Vec::from_iter(submit.wants.cores),
         gpus_per_node: submit.wants.gpu_count(),
     };
     Ok(variables::of_request(&order, facts))
 }
 
-/// The Slurm variables that a script names, each with whether a default follows it, as in `${SLURM_NTASKS:-1}`.
+/// The Slurm variables that a script names, each with whether a default follows it, as in
+/// `${SLURM_NTASKS:-1}`.
 fn mentions(script: &str) -> impl Iterator<Item = (&str, bool)> {
-    let starts_word = |at: &usize| !script[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    let starts_word =
+        |at: &usize| !script[..*at].ends_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     script.match_indices("SLURM_").map(|(at, _)| at).filter(starts_word).map(|at| {
         let rest = &script[at..];
         let length = rest.find(|c: char| !c.is_ascii_uppercase() && c != '_').unwrap_or(rest.len());

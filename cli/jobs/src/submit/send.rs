@@ -12,7 +12,8 @@ use lote_client::{Client, code_of, is_passing, part};
 use std::fmt;
 use tokio::time::{sleep, timeout};
 
-/// The error for a submission that the cluster did not confirm, so that the job may or may not exist.
+/// The error for a submission that the cluster did not confirm, so that the job may or may not
+/// exist.
 #[derive(Debug)]
 pub struct Unconfirmed {
     job: String,
@@ -27,7 +28,8 @@ impl fmt::Display for Unconfirmed {
         let Unconfirmed { job, why } = self;
         write!(
             f,
-            "it is not known whether the job `{job}` was submitted: {why}; look with `lote job list` before you submit it again"
+            "it is not known whether the job `{job}` was submitted: {why}; look with `lote job \
+             list` before you submit it again"
         )
     }
 }
@@ -43,7 +45,8 @@ pub async fn all(
     let count = submission.tasks.count();
     let is_of_slurm = submission.process.slurm.is_some();
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tasks added")?;
-    let bar = if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
+    let bar =
+        if count > 1 { ProgressBar::new(count).with_style(style) } else { ProgressBar::hidden() };
     let mut receipt = Receipt::default();
     for request in submission.into_requests() {
         receipt = match one(client, person, &request).await {
@@ -51,7 +54,9 @@ pub async fn all(
             Err(error) if !request.continues && !request.has_more => {
                 return Err(after::explain(error, others));
             }
-            Err(error) => return Err(of_part(client, &request, after::explain(error, others)).await),
+            Err(error) => {
+                return Err(of_part(client, &request, after::explain(error, others)).await);
+            }
         };
         let name = if is_of_slurm { "warning" } else { "lote" };
         receipt.warnings.iter().for_each(|warning| {
@@ -62,12 +67,16 @@ pub async fn all(
         }
         bar.inc(request.tasks.count().saturating_sub(receipt.tasks_to_come));
     }
-    // The cluster adds the rest of an array by itself, so the job is submitted even if no answer comes any more.
-    if receipt.tasks_to_come > 0 && timeout(EXPLAIN_AFTER, follow_array(client, &id, &bar)).await.is_err() {
+    // The cluster adds the rest of an array by itself, so the job is submitted even if no answer
+    // comes any more.
+    if receipt.tasks_to_come > 0
+        && timeout(EXPLAIN_AFTER, follow_array(client, &id, &bar)).await.is_err()
+    {
         let job = if is_of_slurm { receipt.number.to_string() } else { id.clone() };
         bar.suspend(|| {
             eprintln!(
-                "lote: the job {job} is submitted; the cluster adds its other tasks even if this command ends"
+                "lote: the job {job} is submitted; the cluster adds its other tasks even if this \
+                 command ends"
             )
         });
         // Callers of `sbatch` wait for the job's number.
@@ -95,7 +104,8 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
     match error.downcast_ref::<Unconfirmed>() {
         Some(Unconfirmed { why, .. }) if request.has_more => {
             anyhow!(
-                "the job `{id}` was not submitted whole: {why}; if `lote job list` still has it, `lote job delete {id}` removes it"
+                "the job `{id}` was not submitted whole: {why}; if `lote job list` still has it, \
+                 `lote job delete {id}` removes it"
             )
         }
         None if request.continues => {
@@ -108,17 +118,23 @@ async fn of_part(client: &Client, request: &Submission, error: anyhow::Error) ->
 }
 
 /// Sends a submission that fits into one request. The caller shows the warnings of the receipt.
-pub async fn one(client: &Client, person: Option<&Person>, request: &Submission) -> anyhow::Result<Receipt> {
+pub async fn one(
+    client: &Client,
+    person: Option<&Person>,
+    request: &Submission,
+) -> anyhow::Result<Receipt> {
     let body = vouched_body(person, request).await?;
     // The request's idempotency key keeps the cluster from creating the job twice.
     let post = || client.make_repeatable(PATH, &body, &request.id);
     match if request.dry_run { post().await } else { repeating(post).await } {
         Ok(answer) => serde_json::from_slice(&answer).context("reading the cluster's answer"),
         Err(error) if NO_ROUTE.contains(&code_of(&error)) => Err(anyhow!(
-            "the coordinator is older than this `lote` and cannot take its jobs; upgrade the coordinator, or submit with \
-             the `lote` of the coordinator's build"
+            "the coordinator is older than this `lote` and cannot take its jobs; upgrade the \
+             coordinator, or submit with the `lote` of the coordinator's build"
         )),
         Err(error) if !is_passing(&error) || request.dry_run => Err(error),
-        Err(error) => Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into()),
+        Err(error) => {
+            Err(Unconfirmed { job: request.id.clone(), why: refused::text(&error) }.into())
+        }
     }
 }

@@ -16,8 +16,8 @@ use std::process::ExitCode;
 
 /// Enters the user's current folder if the machine has it, and starts the shell of the task's user.
 const START: &str = "cd -- \"$1\" 2>/dev/null; SHELL=$(getent passwd \"$(id -u)\" | cut -d: -f7); \
-                     case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo /bin/sh);; esac; export SHELL; \
-                     exec \"$SHELL\" -i";
+                     case \"$SHELL\" in */nologin|*/false|'') SHELL=$(command -v bash || echo \
+                     /bin/sh);; esac; export SHELL; exec \"$SHELL\" -i";
 
 #[derive(Debug, clap::Args)]
 pub struct Shell {
@@ -30,7 +30,10 @@ pub struct Shell {
 
 pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     let Shell { attach, mut submit } = shell;
-    ensure!(submit.image.is_none(), "a container has no terminal; `lote run --image` runs a command in one");
+    ensure!(
+        submit.image.is_none(),
+        "a container has no terminal; `lote run --image` runs a command in one"
+    );
     LocalTerminal::look()?;
     let client = client(&submit.common)?;
     if let Some(job) = attach {
@@ -53,7 +56,8 @@ pub async fn main(shell: Shell) -> anyhow::Result<ExitCode> {
     open(&client, &mut submit, |_| {}).await
 }
 
-/// Creates the job, and attaches to its terminal until it ends or the user detaches. `begins` is called when the task has started.
+/// Creates the job, and attaches to its terminal until it ends or the user detaches. `begins` is
+/// called when the task has started.
 pub async fn open(
     client: &Client,
     submit: &mut Submit,

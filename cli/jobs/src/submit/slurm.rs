@@ -1,10 +1,12 @@
-//! The one reader of `sbatch`'s options, whether they are `#SBATCH` lines, variables or arguments. Pure.
+//! The one reader of `sbatch`'s options, whether they are `#SBATCH` lines, variables or arguments.
+//! Pure.
 //!
 //! ```text
 //! script ──► Directives ──► JobRequest ──► JobSize, for a number of machines
 //! ```
 //!
-//! `sbatch`, `salloc`, `srun` and `lote job submit` differ only in the directives that they pass, and in their [`RequestDefaults`].
+//! `sbatch`, `salloc`, `srun` and `lote job submit` differ only in the directives that they pass,
+//! and in their [`RequestDefaults`].
 
 pub mod dependency;
 mod directives;

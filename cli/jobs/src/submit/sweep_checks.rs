@@ -1,7 +1,8 @@
-//! Finds the mistakes with which a sweep succeeds and gives wrong results: placeholders that stay, values that become shell code, and
-//! tasks that overwrite each other's output. Pure.
+//! Finds the mistakes with which a sweep succeeds and gives wrong results: placeholders that stay,
+//! values that become shell code, and tasks that overwrite each other's output. Pure.
 //!
-//! Most findings are warnings, because braces also occur in code, and because the command lines of earlier releases must still run.
+//! Most findings are warnings, because braces also occur in code, and because the command lines of
+//! earlier releases must still run.
 
 use super::Submit;
 use super::column_names::{braced, is_built_in, looks_like_name, used_columns};
@@ -20,8 +21,9 @@ pub fn of_list(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
 
     let tasks = || (1..).zip(&sweep.list.entries);
     let mut outputs = replaced_outputs(&sweep.output);
-    let shared =
-        outputs.find_map(|path| duplicate(tasks().map(|(number, values)| fill_path(path, values, number))));
+    let shared = outputs.find_map(|path| {
+        duplicate(tasks().map(|(number, values)| fill_path(path, values, number)))
+    });
     warnings.extend(shared.map(|path| shared_output(&path)));
 
     let Some(script) = script_of(&sweep.list.command) else { return Ok(warnings) };
@@ -32,7 +34,8 @@ pub fn of_list(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
         && let Some(value) = tasks().find_map(|(_, values)| line.unsafe_value(values))
     {
         warnings.push(format!(
-            "the shell will split or interpret the value `{value}`; use --shell 'LINE' in place of `sh -c`, which quotes each value"
+            "the shell will split or interpret the value `{value}`; use --shell 'LINE' in place \
+             of `sh -c`, which quotes each value"
         ));
     }
 
@@ -44,8 +47,8 @@ pub fn of_list(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Vec<String>> {
         }
     };
     let mut files = replaced_files(submit, script).into_iter();
-    let shared =
-        files.find_map(|path| duplicate(tasks().map(|(number, values)| file_of(&path, number, values))));
+    let shared = files
+        .find_map(|path| duplicate(tasks().map(|(number, values)| file_of(&path, number, values))));
     warnings.extend(shared.map(|path| shared_redirection(&path)));
     Ok(warnings)
 }
@@ -59,13 +62,18 @@ pub fn without_list(submit: &Submit) -> Vec<String> {
         .filter(|text| is_built_in(text) || is_of_parallel(text));
     let literal = in_command.chain(in_braces(output.paths())).find(|text| *text != "{}");
     let mut warnings = Vec::from_iter(literal.map(|text| {
-        format!("`{text}` is not replaced; without a list of inputs, the only placeholder is `{{}}`")
+        format!(
+            "`{text}` is not replaced; without a list of inputs, the only placeholder is `{{}}`"
+        )
     }));
 
     if submit.array.as_ref().is_some_and(|numbers| numbers.count() > 1) {
         warnings.extend(replaced_outputs(&output).next().map(shared_output));
-        let files = script_of(command).map(|script| replaced_files(submit, script)).unwrap_or_default();
-        warnings.extend(files.iter().find(|path| !path.contains("{}")).map(|path| shared_redirection(path)));
+        let files =
+            script_of(command).map(|script| replaced_files(submit, script)).unwrap_or_default();
+        warnings.extend(
+            files.iter().find(|path| !path.contains("{}")).map(|path| shared_redirection(path)),
+        );
     }
     warnings
 }
@@ -81,7 +89,8 @@ fn is_of_parallel(text: &str) -> bool {
 
 fn unknown_placeholder(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Option<String>> {
     let in_command = || in_braces(sweep.list.command.iter().map(String::as_str));
-    if let Some(text) = in_command().chain(in_braces(sweep.output.paths())).find(|text| is_of_parallel(text))
+    if let Some(text) =
+        in_command().chain(in_braces(sweep.output.paths())).find(|text| is_of_parallel(text))
     {
         let instead = if text == "{%}" {
             "--gpus 1 gives each task a GPU, and LOTE_SLOT has its slot"
@@ -93,12 +102,15 @@ fn unknown_placeholder(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Option<
 
     let has_columns = submit.table.is_some() || submit.colsep.is_some() || submit.header.is_some();
     let in_path = in_braces(sweep.output.paths()).find(|text| !is_built_in(text));
-    let Some(text) = in_path.or_else(|| in_command().find(|text| has_columns && looks_like_name(text)))
+    let Some(text) =
+        in_path.or_else(|| in_command().find(|text| has_columns && looks_like_name(text)))
     else {
         return Ok(None);
     };
     if submit.table.is_none() {
-        return Ok(Some(format!("`{text}` is not replaced; --table FILE fills in columns by their names")));
+        return Ok(Some(format!(
+            "`{text}` is not replaced; --table FILE fills in columns by their names"
+        )));
     }
 
     let columns = if sweep.names.is_empty() {
@@ -121,8 +133,9 @@ fn missing_column(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Option<Strin
         if let Some((text, _)) =
             used_columns(template, &[], width)?.into_iter().find(|(_, column)| column.is_none())
         {
-            let why =
-                format!("a task has {width} value(s); in a regular expression, write `{{3,3}}` for `{{3}}`");
+            let why = format!(
+                "a task has {width} value(s); in a regular expression, write `{{3,3}}` for `{{3}}`"
+            );
             ensure!(submit.shell.is_none(), "there is no value for `{text}`: {why}");
             return Ok(Some(format!("`{text}` becomes empty: {why}")));
         }
@@ -133,7 +146,8 @@ fn missing_column(submit: &Submit, sweep: &Sweep) -> anyhow::Result<Option<Strin
 /// The script of a command such as `sh -c SCRIPT` or `nice bash -ec SCRIPT`.
 fn script_of(command: &[String]) -> Option<&str> {
     let is_shell = |word: &str| SHELLS.contains(&word.rsplit('/').next().unwrap_or(word));
-    let takes_script = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+    let takes_script =
+        |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
     let words = command.iter().map(String::as_str);
     words.skip_while(|word| !is_shell(word)).skip_while(|word| !takes_script(word)).nth(1)
 }
@@ -164,10 +178,14 @@ fn duplicate(mut paths: impl Iterator<Item = String>) -> Option<String> {
 
 fn shared_output(path: &str) -> String {
     format!(
-        "several tasks write to `{path}`, and overwrite each other's output; put `{{}}` into the path of --stdout and --stderr, or add --append"
+        "several tasks write to `{path}`, and overwrite each other's output; put `{{}}` into the \
+         path of --stdout and --stderr, or add --append"
     )
 }
 
 fn shared_redirection(path: &str) -> String {
-    format!("several tasks write to `{path}`, and overwrite each other's output if they run in one folder")
+    format!(
+        "several tasks write to `{path}`, and overwrite each other's output if they run in one \
+         folder"
+    )
 }

@@ -1,4 +1,5 @@
-//! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the command's placeholders. Pure.
+//! Reads the text of `--each` as lines, or with `--colsep` as a table, and checks it against the
+//! command's placeholders. Pure.
 
 mod sheet;
 
@@ -14,7 +15,8 @@ const SEPARATORS: [(&str, &str); 5] =
 const SAMPLE: usize = 100;
 /// Maximum number of characters of a line that a message quotes.
 const QUOTED_MAX: usize = 60;
-const COLUMN_NAMES: [&str; 8] = ["id", "name", "sample", "file", "filename", "path", "input", "url"];
+const COLUMN_NAMES: [&str; 8] =
+    ["id", "name", "sample", "file", "filename", "path", "input", "url"];
 
 /// The header lines of the file, which do not become tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,14 +31,19 @@ pub enum Header {
 struct Row {
     line: u64,
     cells: Vec<String>,
-    /// The columns and texts of cells like `"Hi" she said`, which lose their quotes when they are read as CSV.
+    /// The columns and texts of cells like `"Hi" she said`, which lose their quotes when they are
+    /// read as CSV.
     half_quoted: Vec<(usize, String)>,
 }
 
 impl Row {
     fn shown(&self) -> String {
         let text = self.cells.join(" ");
-        format!("line {} (`{}`)", self.line, text.trim().chars().take(QUOTED_MAX).collect::<String>())
+        format!(
+            "line {} (`{}`)",
+            self.line,
+            text.trim().chars().take(QUOTED_MAX).collect::<String>()
+        )
     }
 
     fn filled(&self) -> usize {
@@ -80,19 +87,26 @@ fn split(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
     let mut rows = split_with_sentinel(text, separator)?;
     match rows.pop().filter(|last| last.cells != ["", ""]) {
         Some(Row { line, .. }) => {
-            bail!("line {line} has a quote that is not closed; inside a quoted cell, write a quote as \"\"")
+            bail!(
+                "line {line} has a quote that is not closed; inside a quoted cell, write a quote \
+                 as \"\""
+            )
         }
         None => Ok(rows),
     }
 }
 
-/// Splits the text, and appends a row of two empty cells. The parser accepts an unclosed quote, which then swallows that row.
+/// Splits the text, and appends a row of two empty cells. The parser accepts an unclosed quote,
+/// which then swallows that row.
 fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> {
     ensure!(!separator.is_empty(), "--colsep is empty; give a separator, as in --colsep ,");
     // Replace the separator with NUL, because the parser needs a single byte.
     let text = text.replace(separator, "\0") + "\n\0";
-    let mut reader =
-        csv::ReaderBuilder::new().delimiter(0).has_headers(false).flexible(true).from_reader(text.as_bytes());
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(0)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text.as_bytes());
 
     let mut rows = Vec::new();
     for record in reader.records() {
@@ -102,7 +116,8 @@ fn split_with_sentinel(text: &str, separator: &str) -> anyhow::Result<Vec<Row>> 
         let empty_lines = rest.bytes().take_while(|byte| *byte == b'\n').count();
 
         let cells: Vec<String> = record.iter().map(|cell| cell.replace('\0', separator)).collect();
-        let half_quoted = half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
+        let half_quoted =
+            half_quoted(rest[empty_lines..].lines().next().unwrap_or_default(), cells.len());
         rows.push(Row { line: start.line() + empty_lines as u64, cells, half_quoted });
     }
     Ok(rows)
@@ -135,21 +150,32 @@ fn skip_header(rows: &mut Vec<Row>, header: Header) -> anyhow::Result<Option<Str
             (
                 0,
                 Some(format!(
-                    "{first} looks like a title, but runs as a task; --header={lines} skips the lines above the data"
+                    "{first} looks like a title, but runs as a task; --header={lines} skips the \
+                     lines above the data"
                 )),
             )
         }
         Header::Absent => (
             0,
-            has_names.then(|| format!("{first} looks like a header, but runs as a task; --header skips it")),
+            has_names.then(|| {
+                format!("{first} looks like a header, but runs as a task; --header skips it")
+            }),
         ),
         Header::Present if titles == 0 => {
             let second = rows.get(1).filter(|_| starts_with_names(&sample[1..]));
-            (1, second.map(|row| format!("{} looks like a header too; --header=2 skips it", row.shown())))
+            (
+                1,
+                second.map(|row| {
+                    format!("{} looks like a header too; --header=2 skips it", row.shown())
+                }),
+            )
         }
-        Header::Present if has_names => (titles + 1, Some(format!("--header skips the title and {names}"))),
+        Header::Present if has_names => {
+            (titles + 1, Some(format!("--header skips the title and {names}")))
+        }
         Header::Present => bail!(
-            "{first} looks like a title; give --header={titles} if {names} is data, or --header={} if it is the header",
+            "{first} looks like a title; give --header={titles} if {names} is data, or \
+             --header={} if it is the header",
             titles + 1
         ),
         Header::Lines(lines) => (lines, None),
@@ -165,25 +191,33 @@ fn count_titles(rows: &[Row]) -> usize {
     if rows[titles..].iter().all(|row| row.filled() > 1) { titles } else { 0 }
 }
 
-/// Whether the first row looks like a header: it has a common column name, or a plain word above numbers or paths.
+/// Whether the first row looks like a header: it has a common column name, or a plain word above
+/// numbers or paths.
 fn starts_with_names(rows: &[Row]) -> bool {
     let [first, below @ ..] = rows else { return false };
-    let is_value = |cell: &String| cell.contains(|c: char| c.is_ascii_digit() || c == '.' || c == '/');
+    let is_value =
+        |cell: &String| cell.contains(|c: char| c.is_ascii_digit() || c == '.' || c == '/');
     let is_name = |(at, cell): (usize, &String)| {
-        let mut column =
-            below.iter().filter_map(|row| row.cells.get(at)).filter(|cell| !cell.is_empty()).peekable();
+        let mut column = below
+            .iter()
+            .filter_map(|row| row.cells.get(at))
+            .filter(|cell| !cell.is_empty())
+            .peekable();
         let is_word = !cell.is_empty() && !is_value(cell);
         COLUMN_NAMES.contains(&cell.trim().to_lowercase().as_str())
             || (is_word && column.peek().is_some() && column.all(is_value))
     };
-    !first.cells.iter().any(|cell| cell.parse::<f64>().is_ok()) && first.cells.iter().enumerate().any(is_name)
+    !first.cells.iter().any(|cell| cell.parse::<f64>().is_ok())
+        && first.cells.iter().enumerate().any(is_name)
 }
 
 /// Names another separator that most lines have; empty if there is none.
 fn suggestion(text: &str, used: &str) -> String {
-    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE).collect();
-    let is_common =
-        |separator: &str| lines.iter().filter(|line| line.contains(separator)).count() * 2 > lines.len();
+    let lines: Vec<&str> =
+        text.lines().filter(|line| !line.trim().is_empty()).take(SAMPLE).collect();
+    let is_common = |separator: &str| {
+        lines.iter().filter(|line| line.contains(separator)).count() * 2 > lines.len()
+    };
     let likely = SEPARATORS
         .iter()
         .find(|(separator, _)| is_common(separator))
@@ -191,7 +225,11 @@ fn suggestion(text: &str, used: &str) -> String {
     likely.map(|(_, typed)| format!("; the file seems to use --colsep {typed}")).unwrap_or_default()
 }
 
-fn check_columns(rows: &[Row], command: &[String], suggestion: &str) -> anyhow::Result<Vec<String>> {
+fn check_columns(
+    rows: &[Row],
+    command: &[String],
+    suggestion: &str,
+) -> anyhow::Result<Vec<String>> {
     let width = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
     for (placeholder, column) in command.iter().flat_map(|word| placeholders(word)) {
         ensure!(column != Some(0), "there is no column `{placeholder}`; the first is `{{1}}`");
@@ -218,8 +256,10 @@ fn check_columns(rows: &[Row], command: &[String], suggestion: &str) -> anyhow::
 
 /// Warns of values that an editor or a spreadsheet may have added unnoticed.
 fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
-    let has = |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
-    let is_total = |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
+    let has =
+        |test: fn(&str) -> bool| rows.iter().find(|row| row.cells.iter().any(|cell| test(cell)));
+    let is_total =
+        |row: &&Row| ["total", "sum"].contains(&row.cells[0].trim().to_lowercase().as_str());
     let found = [
         (has(|cell| cell.contains('\n')), "has a quoted cell that continues on the next line"),
         (has(|cell| cell.trim() != cell), "has spaces around a value, and the task gets them too"),
@@ -232,16 +272,20 @@ fn check_values(rows: &[Row]) -> impl Iterator<Item = String> {
     found.into_iter().filter_map(|(row, remark)| Some(format!("{} {remark}", row?.shown())))
 }
 
-/// Warns about placeholders that stay literal: without `--colsep` only `{}` is replaced, unlike in GNU parallel.
+/// Warns about placeholders that stay literal: without `--colsep` only `{}` is replaced, unlike in
+/// GNU parallel.
 fn check_plain(command: &[String]) -> Vec<String> {
     // Skip `${1}`, which is shell syntax and not a placeholder.
     let mut all = command.iter().flat_map(|word| word.split("${")).flat_map(placeholders);
     let literal = all.find(|(placeholder, _)| *placeholder != "{}").map(|(placeholder, _)| {
-        format!("`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU parallel, use --shell or write `COMMAND :::: FILE`")
+        format!(
+            "`{placeholder}` is not replaced, only `{{}}` is; for the placeholders of GNU \
+             parallel, use --shell or write `COMMAND :::: FILE`"
+        )
     });
-    let is_used =
-        command.is_empty() || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
-    let unused =
-        "the command has no `{}`, so each task runs the same command, with its line only in LOTE_ENTRY";
+    let is_used = command.is_empty()
+        || command.iter().any(|word| word.contains("{}") || word.contains("LOTE_ENTRY"));
+    let unused = "the command has no `{}`, so each task runs the same command, with its line only \
+                  in LOTE_ENTRY";
     literal.into_iter().chain((!is_used).then(|| unused.to_owned())).collect()
 }

@@ -10,7 +10,8 @@ use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
 use lote_shared::typed::shell;
 use std::path::{Component, Path};
 
-/// Maximum total size of the files that are sent just because the command line names them. Larger files need `--file`.
+/// Maximum total size of the files that are sent just because the command line names them. Larger
+/// files need `--file`.
 const NAMED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The command that a job's tasks run, with the files that are sent for it.
@@ -23,22 +24,33 @@ pub struct TaskCommand {
 }
 
 impl TaskCommand {
-    /// Builds the command line and collects its files. `command` is the command without its `:::` lists.
-    pub fn of(submit: &Submit, command: &[String], place: &PlaceOptions) -> anyhow::Result<TaskCommand> {
+    /// Builds the command line and collects its files. `command` is the command without its `:::`
+    /// lists.
+    pub fn of(
+        submit: &Submit,
+        command: &[String],
+        place: &PlaceOptions,
+    ) -> anyhow::Result<TaskCommand> {
         let mut files = Files::of(&submit.carried)?;
-        let Some(program) = command.first() else { return Ok(TaskCommand::of_script(submit, files)) };
+        let Some(program) = command.first() else {
+            return Ok(TaskCommand::of_script(submit, files));
+        };
 
-        if command.len() == 1 && program.contains(char::is_whitespace) && !Path::new(program).exists() {
+        if command.len() == 1
+            && program.contains(char::is_whitespace)
+            && !Path::new(program).exists()
+        {
             eprintln!(
-                "lote: `{program}` is taken for the name of a program; for a line of shell write: --shell {}",
+                "lote: `{program}` is taken for the name of a program; for a line of shell write: \
+                 --shell {}",
                 shell::pasted(command)
             );
         }
         let is_here = program.starts_with("./") && Path::new(program).is_file();
         if is_here && text::has_foreign_first_line(Path::new(program)) {
             eprintln!(
-                "lote: `{program}` has the line ends of Windows, so its first line names no program that there is; \
-                 sed -i 's/\\r$//' {program} mends it"
+                "lote: `{program}` has the line ends of Windows, so its first line names no \
+                 program that there is; sed -i 's/\\r$//' {program} mends it"
             );
         }
 
@@ -74,8 +86,9 @@ impl TaskCommand {
         TaskCommand { start, command, files }
     }
 
-    /// Protects the inputs of tasks that run as a person against tampering. A short script or input is embedded in the task, and files are
-    /// checked against their hashes before the command starts.
+    /// Protects the inputs of tasks that run as a person against tampering. A short script or input
+    /// is embedded in the task, and files are checked against their hashes before the command
+    /// starts.
     pub fn protect_inputs(&mut self, process: &mut Process) -> anyhow::Result<()> {
         if let Some((name, text)) =
             self.start.file().and_then(|name| Some((name, self.files.take_text(name)?)))
@@ -95,11 +108,12 @@ impl TaskCommand {
     }
 }
 
-/// The local files that a command names and needs: its program or script, and with `all` every other named file. Files that match `results`
-/// are outputs, and are left out.
+/// The local files that a command names and needs: its program or script, and with `all` every
+/// other named file. Files that match `results` are outputs, and are left out.
 fn named_files<'a>(command: &'a [String], results: &[String], all: bool) -> Vec<&'a Path> {
     let is_here = |file: &&Path| {
-        let is_below = file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        let is_below =
+            file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         is_below && file.is_file()
     };
     let words = command.get(1..).unwrap_or_default();

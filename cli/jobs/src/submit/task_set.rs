@@ -34,12 +34,17 @@ impl TaskSet {
         if let Some(sweep) = Sweep::read(submit)? {
             warn(&sweep_checks::of_list(submit, &sweep)?);
             let entries = sweep.entries(submit.shell.is_some())?;
-            return Ok(TaskSet { tasks: Tasks::List { first: 1, entries }, command: sweep.list.command });
+            return Ok(TaskSet {
+                tasks: Tasks::List { first: 1, entries },
+                command: sweep.list.command,
+            });
         }
 
         warn(&sweep_checks::without_list(submit));
         let tasks = match &submit.array {
-            Some(numbers) => Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() },
+            Some(numbers) => {
+                Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
+            }
             None => Tasks::One,
         };
         Ok(TaskSet { tasks, command: submit.command.clone() })
@@ -62,7 +67,8 @@ fn check_lists(submit: &Submit) -> anyhow::Result<()> {
     if submit.shell.is_some() || submit.table.is_some() || submit.null {
         ensure!(
             submit.array.is_none() && submit.list_file().is_none(),
-            "`:::` cannot be combined with --array, --each or --table; several `:::` lists give all combinations"
+            "`:::` cannot be combined with --array, --each or --table; several `:::` lists give \
+             all combinations"
         );
     }
 
@@ -74,7 +80,8 @@ fn check_lists(submit: &Submit) -> anyhow::Result<()> {
             options.find(|long| own.get_arguments().any(|known| known.get_long() == Some(long)))
         {
             bail!(
-                "--{option} stands in a list; put options before the command, or write `--` there if it is a value"
+                "--{option} stands in a list; put options before the command, or write `--` there \
+                 if it is a value"
             );
         }
     }
@@ -91,9 +98,11 @@ impl Sweep {
         let with_values = |entries| List { command: command.clone(), entries, is_plain: false };
 
         if let Some(file) = &submit.table {
-            let templates: Vec<&str> = command.iter().map(String::as_str).chain(output.paths()).collect();
+            let templates: Vec<&str> =
+                command.iter().map(String::as_str).chain(output.paths()).collect();
             let sheet = lists::of_table(file, separator, header, &templates)?;
-            let command = command.iter().map(|word| column_names::numbered(word, &sheet.names)).collect();
+            let command =
+                command.iter().map(|word| column_names::numbered(word, &sheet.names)).collect();
             let output = output.map(|path| column_names::numbered(&path, &sheet.names));
             return Ok(Some(Sweep {
                 list: List { command, ..with_values(sheet.rows) },
@@ -135,11 +144,13 @@ impl Sweep {
 
     fn entries_of_line(&self, shell: &[String], typed: &str) -> anyhow::Result<Vec<Entry>> {
         let uses_values = ShellLine::parse(typed).has_placeholder() || typed.contains("LOTE_ENTRY");
-        let text = if uses_values { typed.to_owned() } else { format!("{} {{}}", typed.trim_end()) };
+        let text =
+            if uses_values { typed.to_owned() } else { format!("{} {{}}", typed.trim_end()) };
         let line = ShellLine::parse(&text);
         ensure!(
             !line.has_placeholder_in_document(),
-            "--shell cannot quote a value in or after a here-document; begin the line with `value={{}};`, and write $value there"
+            "--shell cannot quote a value in or after a here-document; begin the line with \
+             `value={{}};`, and write $value there"
         );
 
         let entry = |(number, values): (usize, &Vec<String>)| Entry {
@@ -158,7 +169,8 @@ impl Sweep {
             for pattern in ["{}", "%N"] {
                 ensure!(
                     path.matches(pattern).count() <= template.matches(pattern).count(),
-                    "--stdout and --stderr cannot name the file `{path}`, because of the `{pattern}` in its value; redirect with --shell"
+                    "--stdout and --stderr cannot name the file `{path}`, because of the \
+                     `{pattern}` in its value; redirect with --shell"
                 );
             }
         }

@@ -1,6 +1,7 @@
 //! `lote backup --keep`: a folder with a series of backups, such as `lote-000012-2026-12-29`.
 //!
-//! A backup has such a name only while it is complete. The number orders the backups, because a clock can be wrong.
+//! A backup has such a name only while it is complete. The number orders the backups, because a
+//! clock can be wrong.
 
 use super::{LIST, hash_of, make_private};
 use anyhow::Context;
@@ -19,7 +20,8 @@ const PREFIX: &str = "lote-";
 const PARTIAL: &str = ".lote-partial";
 const LOCK: &str = ".lote-lock";
 
-/// Adds a backup, and then deletes the oldest ones. `take` gets the folder to fill and the previous backup.
+/// Adds a backup, and then deletes the oldest ones. `take` gets the folder to fill and the previous
+/// backup.
 pub fn add<T>(
     series: &Path,
     keep: NonZeroUsize,
@@ -27,8 +29,10 @@ pub fn add<T>(
 ) -> anyhow::Result<T> {
     make_private(series)?;
     let writing = || format!("writing to {}", series.display());
-    let lock = File::options().create(true).append(true).open(series.join(LOCK)).with_context(writing)?;
-    lock.try_lock().with_context(|| format!("locking {}; does another backup run?", series.display()))?;
+    let lock =
+        File::options().create(true).append(true).open(series.join(LOCK)).with_context(writing)?;
+    lock.try_lock()
+        .with_context(|| format!("locking {}; does another backup run?", series.display()))?;
 
     let earlier = backups(series).with_context(|| format!("reading {}", series.display()))?;
     let partial = series.join(PARTIAL);
@@ -46,7 +50,9 @@ pub fn add<T>(
     }
     let cluster = cluster_of(&partial)?;
     rustix::fs::syncfs(&lock).with_context(writing)?;
-    fs::rename(&partial, series.join(name(number))).and_then(|()| sync(series)).with_context(writing)?;
+    fs::rename(&partial, series.join(name(number)))
+        .and_then(|()| sync(series))
+        .with_context(writing)?;
 
     // Backups of an earlier cluster may be all that is left of it.
     let own = earlier.iter().filter(|(_, old)| cluster_of(old).is_ok_and(|other| other == cluster));
@@ -63,7 +69,8 @@ fn cluster_of(backup: &Path) -> anyhow::Result<String> {
 }
 
 fn name(number: u64) -> String {
-    let day: String = clock::wall().to_string().chars().take_while(|letter| *letter != 'T').collect();
+    let day: String =
+        clock::wall().to_string().chars().take_while(|letter| *letter != 'T').collect();
     format!("{PREFIX}{number:06}-{day}")
 }
 

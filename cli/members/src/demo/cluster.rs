@@ -74,11 +74,10 @@ impl<'a> DemoCluster<'a> {
     pub async fn leader(&mut self) -> anyhow::Result<String> {
         loop {
             let status = self.status().await?;
-            let leader = status
-                .leadership
-                .leader
-                .as_ref()
-                .and_then(|leader| status.members.iter().find(|member| member.peer == leader.peer));
+            let leader =
+                status.leadership.leader.as_ref().and_then(|leader| {
+                    status.members.iter().find(|member| member.peer == leader.peer)
+                });
             if let Some(leader) = leader.filter(|leader| self.processes.has(&leader.name)) {
                 return Ok(leader.name.clone());
             }
@@ -138,7 +137,11 @@ fn start_coordinator(
     Ok(reservation)
 }
 
-fn start_worker(processes: &mut MemberProcesses, member: DemoMember, token: &str) -> anyhow::Result<()> {
+fn start_worker(
+    processes: &mut MemberProcesses,
+    member: DemoMember,
+    token: &str,
+) -> anyhow::Result<()> {
     let mut command = processes.command("worker", member)?;
     command.args(["--p2p-bind", &ANY_PORT.to_string(), "--advertise", "127.0.0.1"]);
     command.args(["--cores", &CORES_PER_WORKER.to_string(), "--gpus", "0"]);

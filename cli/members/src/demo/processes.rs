@@ -153,7 +153,8 @@ impl MemberProcesses {
 
     /// Interrupts the members of this role, kills those that take too long, and returns them all.
     fn stop_members(&mut self, role: MemberRole) -> Vec<DemoMember> {
-        let mut stopping: Vec<_> = self.running.extract_if(.., |(member, _)| member.role == role).collect();
+        let mut stopping: Vec<_> =
+            self.running.extract_if(.., |(member, _)| member.role == role).collect();
         for (_, child) in &mut stopping {
             if is_running(child) {
                 let _ = kill_process(Pid::from_child(child), Signal::INT);

@@ -4,7 +4,8 @@ use anyhow::Context;
 use std::collections::BTreeMap;
 
 /// Real text that comes with the binary.
-const TEXTS: [&str; 2] = [include_str!("../../../../LICENSE"), include_str!("../../../../ARCHITECTURE.md")];
+const TEXTS: [&str; 2] =
+    [include_str!("../../../../LICENSE"), include_str!("../../../../ARCHITECTURE.md")];
 
 /// Splits the texts at line ends into `count` parts of about equal length.
 pub fn parts(count: usize) -> Vec<String> {
@@ -35,7 +36,9 @@ pub fn parse(text: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         let (count, word) = line.trim().split_once(' ')?;
         Some((word.to_owned(), count.parse().ok()?))
     };
-    text.lines().map(|line| pair(line).with_context(|| format!("not a count and a word: `{line}`"))).collect()
+    text.lines()
+        .map(|line| pair(line).with_context(|| format!("not a count and a word: `{line}`")))
+        .collect()
 }
 
 #[cfg(test)]

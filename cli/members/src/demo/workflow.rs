@@ -207,7 +207,10 @@ async fn monitor_through_failover(cluster: &mut DemoCluster<'_>) -> anyhow::Resu
 }
 
 /// Waits until this many tasks have completed. A failed task ends the demo with its reason.
-async fn wait_for_tasks(cluster: &mut DemoCluster<'_>, completed: usize) -> anyhow::Result<JobProgress> {
+async fn wait_for_tasks(
+    cluster: &mut DemoCluster<'_>,
+    completed: usize,
+) -> anyhow::Result<JobProgress> {
     loop {
         let answer = cluster.client.get_patiently(&format!("/jobs/{JOB}/taskcounts")).await?;
         let progress = JobProgress::deserialize(&answer["taskCounts"])?;

@@ -26,9 +26,13 @@ use std::process::Command;
 
 pub fn step(step: &InstallStep) -> anyhow::Result<()> {
     match step {
-        InstallStep::CopyProgram => system::write(layout::program(), &fs::read(survey::THIS_PROGRAM)?, 0o755),
+        InstallStep::CopyProgram => {
+            system::write(layout::program(), &fs::read(survey::THIS_PROGRAM)?, 0o755)
+        }
         InstallStep::CreateUser => create_user(),
-        InstallStep::WriteFile((path, text)) => system::write(Path::new(path), text.as_bytes(), 0o644),
+        InstallStep::WriteFile((path, text)) => {
+            system::write(Path::new(path), text.as_bytes(), 0o644)
+        }
         InstallStep::ReloadSystemd => reload_systemd(),
         InstallStep::AddSettings(role, added) => add_settings(*role, added),
         InstallStep::CheckSettings(role) => check_settings(*role),
@@ -41,11 +45,14 @@ pub fn step(step: &InstallStep) -> anyhow::Result<()> {
         InstallStep::CreatePool => create_pool(),
         InstallStep::ScheduleBackups => schedule_backups(),
         InstallStep::LinkSlurm => {
-            run(Command::new(layout::program()).args(["slurm", "install", layout::LOCAL_BIN])).map(drop)
+            run(Command::new(layout::program()).args(["slurm", "install", layout::LOCAL_BIN]))
+                .map(drop)
         }
         InstallStep::FinishCluster => finish_cluster(),
         InstallStep::EndTasks => end_tasks(),
-        InstallStep::Disable(unit) => systemctl(&["stop", unit]).and_then(|()| systemctl(&["disable", unit])),
+        InstallStep::Disable(unit) => {
+            systemctl(&["stop", unit]).and_then(|()| systemctl(&["disable", unit]))
+        }
         InstallStep::Delete(path) => remove(path),
     }
 }
@@ -69,7 +76,10 @@ fn reload_systemd() -> anyhow::Result<()> {
 fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
     let path = layout::settings_file(role);
     let mut text = system::read_if_present(&path)?.unwrap_or_else(|| {
-        format!("# `lote {role} --help` names the variables. After a change: systemctl restart lote-{role}")
+        format!(
+            "# `lote {role} --help` names the variables. After a change: systemctl restart \
+             lote-{role}"
+        )
     });
     if !text.ends_with('\n') {
         text.push('\n');
@@ -80,7 +90,9 @@ fn add_settings(role: MemberRole, added: &Variables) -> anyhow::Result<()> {
 }
 
 fn settings(role: MemberRole) -> anyhow::Result<Variables> {
-    Ok(variables::parse(&system::read_if_present(&layout::settings_file(role))?.unwrap_or_default()))
+    Ok(variables::parse(
+        &system::read_if_present(&layout::settings_file(role))?.unwrap_or_default(),
+    ))
 }
 
 /// The installed program, with the user, variables and folder of a service.
@@ -123,7 +135,8 @@ fn check_settings(role: MemberRole) -> anyhow::Result<()> {
     prepare(role, None)
 }
 
-/// Any other owner of the common folder could replace the worker's folder, whose content root acts on.
+/// Any other owner of the common folder could replace the worker's folder, whose content root acts
+/// on.
 fn claim_data_folder() -> anyhow::Result<()> {
     fs::create_dir_all(layout::DATA)?;
     std::os::unix::fs::chown(layout::DATA, Some(0), Some(0))?;
@@ -190,12 +203,14 @@ fn start(role: MemberRole, restarts: bool) -> anyhow::Result<()> {
 
 /// Joining uses another port than all later traffic, so a firewall may allow only the former.
 fn check_connection() -> anyhow::Result<()> {
-    let saved: SavedWorker = cluster::facts(layout::folder(Worker))?.context("the worker has not joined")?;
+    let saved: SavedWorker =
+        cluster::facts(layout::folder(Worker))?.context("the worker has not joined")?;
     let addresses = saved.coordinators.iter().flat_map(|coordinator| &coordinator.addresses);
     let places: Vec<String> = addresses.filter_map(|address| host_and_port(address)).collect();
     if !places.iter().any(|place| pass::connects(&format!("tcp://{place}"))) {
         eprintln!(
-            "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote docs requirements`)",
+            "lote: warning: no coordinator answers at {}; the worker needs that port open (`lote \
+             docs requirements`)",
             places.join(", ")
         );
     }
@@ -215,7 +230,8 @@ fn wait_for<T>(role: MemberRole, attempt: impl Fn() -> anyhow::Result<T>) -> any
     let unit = layout::unit(role);
     let process = system::main_process(unit)?.and_then(UpProcess::with_id);
     let is_running = || process.as_ref().is_some_and(UpProcess::is_running);
-    system::retry(is_running, attempt).map_err(|error| anyhow!("{error:#}\n{}", system::log_tail(unit)))
+    system::retry(is_running, attempt)
+        .map_err(|error| anyhow!("{error:#}\n{}", system::log_tail(unit)))
 }
 
 fn cluster_status() -> anyhow::Result<Status> {
@@ -227,7 +243,10 @@ fn create_pool() -> anyhow::Result<()> {
         run(as_service(Coordinator)?.args(["pool", "create", layout::POOL, "--machines"]))?;
     }
     wait_for(Worker, || {
-        ensure!(cluster_status()?.hosts.iter().any(|host| host.nodes > 0), "the pool gets no machine");
+        ensure!(
+            cluster_status()?.hosts.iter().any(|host| host.nodes > 0),
+            "the pool gets no machine"
+        );
         Ok(())
     })
 }

@@ -12,7 +12,8 @@ const MACHINES_MAX: u32 = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Trust the machine, so that its users can submit jobs. Root there can then act as any user. The line works once
+    /// Trust the machine, so that its users can submit jobs. Root there can then act as any user.
+    /// The line works once
     #[arg(long)]
     trust: bool,
     /// Data folder of the running cluster
@@ -39,17 +40,21 @@ pub fn print(data_dir: &Path, grants_trust: bool) -> anyhow::Result<()> {
         println!("Users of that machine can then submit jobs, and root there can act as any user.");
     } else {
         println!(
-            "Run this line as root on up to {MACHINES_MAX} other machines, within an hour:\n\n  {line}\n"
+            "Run this line as root on up to {MACHINES_MAX} other machines, within an hour:\n\n  \
+             {line}\n"
         );
         println!(
-            "Those machines run tasks. For a machine where users also submit jobs, use `lote service invite --trust`."
+            "Those machines run tasks. For a machine where users also submit jobs, use `lote \
+             service invite --trust`."
         );
     }
 
-    let is_loopback = |address: &String| address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+    let is_loopback =
+        |address: &String| address.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
     if token.addresses.iter().all(is_loopback) {
         eprintln!(
-            "lote: warning: other machines cannot reach {}; run `lote service install --advertise HOST`",
+            "lote: warning: other machines cannot reach {}; run `lote service install --advertise \
+             HOST`",
             token.addresses.join(", ")
         );
     }

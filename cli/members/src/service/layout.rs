@@ -1,4 +1,5 @@
-//! The names and places of an installation. The units are those of `deploy/`, which the packages ship too.
+//! The names and places of an installation. The units are those of `deploy/`, which the packages
+//! ship too.
 
 use lote_shared::model::MemberRole;
 use std::path::{Path, PathBuf};
@@ -27,13 +28,20 @@ macro_rules! deployed {
 /// A path with its content.
 pub type ShippedFile = (&'static str, &'static str);
 
-/// The files of an installation without the Debian package, in the places where the archive has them.
+/// The files of an installation without the Debian package, in the places where the archive has
+/// them.
 pub const FILES: [ShippedFile; 6] = [
-    ("/usr/local/lib/systemd/system/lote-coordinator.service", deployed!("lote-coordinator.service")),
+    (
+        "/usr/local/lib/systemd/system/lote-coordinator.service",
+        deployed!("lote-coordinator.service"),
+    ),
     ("/usr/local/lib/systemd/system/lote-worker.service", deployed!("lote-worker.service")),
     ("/usr/local/lib/systemd/system/lote-backup.service", deployed!("lote-backup.service")),
     ("/usr/local/lib/systemd/system/lote-backup.timer", deployed!("lote-backup.timer")),
-    ("/usr/local/lib/systemd/system/var-lib-lote-worker.mount", deployed!("var-lib-lote-worker.mount")),
+    (
+        "/usr/local/lib/systemd/system/var-lib-lote-worker.mount",
+        deployed!("var-lib-lote-worker.mount"),
+    ),
     ("/usr/local/lib/systemd/logind.conf.d/lote.conf", deployed!("logind-lote.conf")),
 ];
 pub const NEEDRESTART: ShippedFile =

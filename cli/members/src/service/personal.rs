@@ -43,7 +43,10 @@ pub fn install(arguments: &InstallArguments) -> anyhow::Result<()> {
         announce("start your queue", dry_run, || systemctl(&["restart", &unit]))?;
     }
     if !dry_run {
-        println!("Your personal queue starts at boot. To set up a lab instead, run this command as root.");
+        println!(
+            "Your personal queue starts at boot. To set up a lab instead, run this command as \
+             root."
+        );
         detach::print_how_to_select(&queue.folder)?;
     }
     Ok(())
@@ -53,7 +56,8 @@ pub fn uninstall(dry_run: bool) -> anyhow::Result<()> {
     let path = unit_path()?;
     if !path.exists() {
         println!(
-            "You have no queue that starts at boot. To remove a lab's services, run this command as root."
+            "You have no queue that starts at boot. To remove a lab's services, run this command \
+             as root."
         );
         return Ok(());
     }
@@ -95,16 +99,21 @@ impl QueueService {
 
         let mut variables = Vec::new();
         if ["coordinator", "worker", "up"].iter().any(|name| is_enabled_for_machine(name)) {
-            // At boot the queue may come first, and would then take the other cluster's ports and GPUs.
-            variables
-                .extend(["BATCH_PORT", "BLOB_PORT", "P2P_PORT", "GPUS"].map(|name| format!("LOTE_{name}=0")));
+            // At boot the queue may come first, and would then take the other cluster's ports and
+            // GPUs.
+            variables.extend(
+                ["BATCH_PORT", "BLOB_PORT", "P2P_PORT", "GPUS"]
+                    .map(|name| format!("LOTE_{name}=0")),
+            );
         }
         let names = parser.get_arguments().filter_map(|option| option.get_env()?.to_str());
         let names = names.chain(super::process::GPU_CHOICES);
-        variables.extend(names.filter_map(|name| Some(format!("{name}={}", std::env::var(name).ok()?))));
+        variables
+            .extend(names.filter_map(|name| Some(format!("{name}={}", std::env::var(name).ok()?))));
         variables.push(format!("LOTE_DATA_DIR={}", folder.display()));
 
-        let program = std::env::current_exe().context("looking for this program")?.display().to_string();
+        let program =
+            std::env::current_exe().context("looking for this program")?.display().to_string();
         let mut up = [program.as_str(), "up", "--detach"].map(str::to_owned).to_vec();
         up.extend_from_slice(options);
         let down = [program.as_str(), "down", "--force"].map(str::to_owned).to_vec();
@@ -140,13 +149,15 @@ WantedBy=default.target
 }
 
 fn is_enabled_for_machine(service: &str) -> bool {
-    Path::new(&format!("/etc/systemd/system/multi-user.target.wants/lote-{service}.service")).exists()
+    Path::new(&format!("/etc/systemd/system/multi-user.target.wants/lote-{service}.service"))
+        .exists()
 }
 
 /// Quotes words for a unit file.
 fn quoted(words: &[String]) -> String {
-    let escape =
-        |word: &str| word.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").replace('%', "%%");
+    let escape = |word: &str| {
+        word.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n").replace('%', "%%")
+    };
     words.iter().map(|word| format!("\"{}\"", escape(word))).collect::<Vec<_>>().join(" ")
 }
 
@@ -156,7 +167,10 @@ fn unit_name() -> String {
 
 /// Ignores `XDG_CONFIG_HOME`, because systemd does not see a shell's variables at boot.
 fn unit_path() -> anyhow::Result<PathBuf> {
-    Ok(std::env::home_dir().context("HOME is not set")?.join(".config/systemd/user").join(unit_name()))
+    Ok(std::env::home_dir()
+        .context("HOME is not set")?
+        .join(".config/systemd/user")
+        .join(unit_name()))
 }
 
 fn enable_linger() -> anyhow::Result<()> {
@@ -166,15 +180,16 @@ fn enable_linger() -> anyhow::Result<()> {
     }
 
     let enabled = run(tool("loginctl").args(["--no-ask-password", "enable-linger", &user]));
-    enabled
-        .map(drop)
-        .map_err(|error| anyhow!("{error:#}; ask an administrator to run `loginctl enable-linger {user}`"))
+    enabled.map(drop).map_err(|error| {
+        anyhow!("{error:#}; ask an administrator to run `loginctl enable-linger {user}`")
+    })
 }
 
 fn enable(unit: &str) -> anyhow::Result<()> {
     let deadline = clock::monotonic() + MANAGER_STARTS_WITHIN;
-    system::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"]))
-        .context("your own systemd does not answer (on Debian it needs the package libpam-systemd)")?;
+    system::retry(|| clock::monotonic() < deadline, || systemctl(&["daemon-reload"])).context(
+        "your own systemd does not answer (on Debian it needs the package libpam-systemd)",
+    )?;
     systemctl(&["enable", unit])
 }
 

@@ -1,6 +1,7 @@
 //! Decides the steps of `install` and `uninstall` from a survey of the machine.
 //!
-//! Only a new cluster gets a trusted worker and a pool. An existing member keeps its options, and its cluster stays as it is.
+//! Only a new cluster gets a trusted worker and a pool. An existing member keeps its options, and
+//! its cluster stays as it is.
 
 use super::layout::{self, ShippedFile};
 use super::survey::{Installation, MemberProcess, MemberSurvey, SlurmCommands, Survey};
@@ -56,8 +57,8 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
     let creates_cluster = joins_as.is_none() && needs_new_cluster(survey);
     ensure!(
         !(creates_cluster && survey.coordinator.membership.is_none() && survey.has_backups),
-        "{0} has backups, but {1} has no cluster; mount its disk, or run `lote restore BACKUP --data-dir {1}`. For a new cluster, move \
-         the backups away",
+        "{0} has backups, but {1} has no cluster; mount its disk, or run `lote restore BACKUP \
+         --data-dir {1}`. For a new cluster, move the backups away",
         layout::BACKUPS,
         layout::folder(MemberRole::Coordinator).display()
     );
@@ -66,8 +67,11 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
         creates_cluster || member.membership.is_some() || joins_as == Some(member.role)
     };
     let has_coordinator = is_wanted(&survey.coordinator);
-    let advertiser =
-        joins_as.unwrap_or(if has_coordinator { MemberRole::Coordinator } else { MemberRole::Worker });
+    let advertiser = joins_as.unwrap_or(if has_coordinator {
+        MemberRole::Coordinator
+    } else {
+        MemberRole::Worker
+    });
 
     let mut plan = InstallPlan { creates_cluster, ..InstallPlan::default() };
     plan.steps.extend(survey.needs_program.then_some(InstallStep::CopyProgram));
@@ -78,23 +82,30 @@ pub fn install(survey: &Survey, request: &InstallRequest) -> anyhow::Result<Inst
     // All settings are checked before any member stops.
     let is_upgrade = survey.needs_program || !survey.outdated_files.is_empty();
     let mut starts = Vec::new();
-    for member in [&survey.coordinator, &survey.worker].into_iter().filter(|member| is_wanted(member)) {
+    for member in
+        [&survey.coordinator, &survey.worker].into_iter().filter(|member| is_wanted(member))
+    {
         let advertise = if member.role == advertiser { request.advertise.as_deref() } else { None };
         let has_new_settings = plan.configure(member, advertise)?;
         starts.extend(start(member, request, creates_cluster, is_upgrade || has_new_settings));
     }
-    let restarts_coordinator = starts
-        .iter()
-        .any(|step| matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true }));
+    let restarts_coordinator = starts.iter().any(|step| {
+        matches!(step, InstallStep::Start { role: MemberRole::Coordinator, restarts: true })
+    });
     if restarts_coordinator && survey.is_cluster_set_up {
-        plan.notes.push("the coordinator starts with this build; older builds can open its data again only after an earlier `lote upgrade hold`".to_owned());
+        plan.notes.push(
+            "the coordinator starts with this build; older builds can open its data again only \
+             after an earlier `lote upgrade hold`"
+                .to_owned(),
+        );
     }
     plan.steps.extend(starts);
 
     match &survey.slurm {
         SlurmCommands::Missing if request.links_slurm => plan.steps.push(InstallStep::LinkSlurm),
         SlurmCommands::Foreign(path) if request.links_slurm => plan.notes.push(format!(
-            "{} belongs to another program, so Slurm's commands are not linked; `lote slurm install FOLDER` links them elsewhere",
+            "{} belongs to another program, so Slurm's commands are not linked; `lote slurm \
+             install FOLDER` links them elsewhere",
             path.display()
         )),
         _ => {}
@@ -118,8 +129,8 @@ fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
         let authority = member.membership.as_ref().and_then(|saved| saved.authority);
         ensure!(
             authority.is_none_or(|authority| authority == token.authority),
-            "the {} of this machine belongs to another cluster than the token; to leave that cluster, run `lote service uninstall`, and \
-             move {} and {} away",
+            "the {} of this machine belongs to another cluster than the token; to leave that \
+             cluster, run `lote service uninstall`, and move {} and {} away",
             member.role,
             layout::DATA,
             layout::BACKUPS
@@ -133,14 +144,20 @@ fn check_token(survey: &Survey, token: &Token) -> anyhow::Result<()> {
 }
 
 fn must_join(member: &MemberSurvey, token: &Token) -> bool {
-    let has_joined =
-        member.membership.as_ref().is_some_and(|saved| saved.tokens.contains(&token.id.to_string()));
+    let has_joined = member
+        .membership
+        .as_ref()
+        .is_some_and(|saved| saved.tokens.contains(&token.id.to_string()));
     token.role == member.role && !has_joined
 }
 
 impl InstallPlan {
     /// Adds the steps for a member's settings. Returns whether the settings change.
-    fn configure(&mut self, member: &MemberSurvey, advertise: Option<&str>) -> anyhow::Result<bool> {
+    fn configure(
+        &mut self,
+        member: &MemberSurvey,
+        advertise: Option<&str>,
+    ) -> anyhow::Result<bool> {
         let role = member.role;
         let is_new = member.membership.is_none() || self.creates_cluster;
         let are_options_lost =
@@ -148,10 +165,12 @@ impl InstallPlan {
         if are_options_lost {
             ensure!(
                 role == MemberRole::Worker || advertise.is_some(),
-                "the coordinator is not running, so its options are unknown; start it as before, or give its address with --advertise"
+                "the coordinator is not running, so its options are unknown; start it as before, \
+                 or give its address with --advertise"
             );
             self.notes.push(format!(
-                "the {role} is not running, so it gets the options of a new lab; add any others to {}",
+                "the {role} is not running, so it gets the options of a new lab; add any others \
+                 to {}",
                 layout::settings_file(role).display()
             ));
         }
@@ -166,7 +185,11 @@ impl InstallPlan {
     }
 }
 
-fn missing_settings(member: &MemberSurvey, gets_lab_options: bool, advertise: Option<&str>) -> Variables {
+fn missing_settings(
+    member: &MemberSurvey,
+    gets_lab_options: bool,
+    advertise: Option<&str>,
+) -> Variables {
     const REBOOT: (&str, &str) = ("LOTE_REBOOT_COMMAND", "systemctl reboot");
     let defaults: &[(&str, &str)] = match (member.role, gets_lab_options) {
         (MemberRole::Coordinator, true) => {
@@ -185,7 +208,8 @@ fn missing_settings(member: &MemberSurvey, gets_lab_options: bool, advertise: Op
     }
     wanted.extend(advertise.map(|host| ("LOTE_ADVERTISE".to_owned(), host.to_owned())));
 
-    // A default must neither override a TOML file nor bring back a line that the operator has commented out.
+    // A default must neither override a TOML file nor bring back a line that the operator has
+    // commented out.
     if !wanted.contains_key("LOTE_CONFIG") {
         for &(name, value) in defaults.iter().filter(|(name, _)| !text.contains(name)) {
             wanted.entry(name.to_owned()).or_insert_with(|| value.to_owned());
@@ -220,8 +244,12 @@ fn start(
             // The step has restarted an earlier member.
             restarts = member.membership.is_none();
         }
-        (None, MemberRole::Coordinator) if creates_cluster => steps.push(InstallStep::CreateCluster),
-        (None, MemberRole::Worker) if member.membership.is_none() => steps.push(InstallStep::JoinOwnCluster),
+        (None, MemberRole::Coordinator) if creates_cluster => {
+            steps.push(InstallStep::CreateCluster)
+        }
+        (None, MemberRole::Worker) if member.membership.is_none() => {
+            steps.push(InstallStep::JoinOwnCluster)
+        }
         _ => {}
     }
     steps.push(InstallStep::Start { role, restarts });
@@ -268,7 +296,9 @@ impl fmt::Display for InstallStep {
                 write!(f, "join the cluster at {} as a {}", token.addresses.join(", "), token.role)
             }
             Self::JoinOwnCluster => write!(f, "add this machine as a trusted worker"),
-            Self::Start { role, restarts: true } => write!(f, "enable and (re)start {}", layout::unit(*role)),
+            Self::Start { role, restarts: true } => {
+                write!(f, "enable and (re)start {}", layout::unit(*role))
+            }
             Self::Start { role, restarts: false } => {
                 write!(f, "keep {} enabled and running", layout::unit(*role))
             }

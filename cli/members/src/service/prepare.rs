@@ -1,7 +1,7 @@
 //! Checks a member's settings, and joins if they include a token.
 //!
-//! `install` runs this in a child with the service's user and variables. So the settings are read as the service reads them, and no file
-//! ever holds the token.
+//! `install` runs this in a child with the service's user and variables. So the settings are read
+//! as the service reads them, and no file ever holds the token.
 
 use crate::cluster::{self, SavedWorker};
 use crate::folder::Folder;
@@ -34,5 +34,6 @@ pub fn worker(arguments: WorkerArguments) -> anyhow::Result<()> {
     TaskUsers::choose(settings.task_users, folder.path()).map_err(anyhow::Error::msg)?;
     let identity = Identity::load_or_create(&folder.path().join("identity"))?;
     let known = cluster::facts::<SavedWorker>(folder.path())?;
-    crate::block_on(crate::worker::join(&settings, &folder, &identity, &token, known.as_ref()))?.map(drop)
+    crate::block_on(crate::worker::join(&settings, &folder, &identity, &token, known.as_ref()))?
+        .map(drop)
 }

@@ -1,4 +1,5 @@
-//! Finds the processes that run on a service's data folder, and the options of one that was started by hand.
+//! Finds the processes that run on a service's data folder, and the options of one that was started
+//! by hand.
 
 use super::variables::Variables;
 use super::{layout, system};
@@ -39,7 +40,8 @@ pub fn runs_program(id: i32, program: &Path) -> bool {
     is_same_file(&proc_folder(id).join("exe"), program)
 }
 
-/// The process that has locked a data folder. Any user can imitate a member's arguments, but not its lock.
+/// The process that has locked a data folder. Any user can imitate a member's arguments, but not
+/// its lock.
 pub fn lock_holder(folder: &Path) -> anyhow::Result<Option<i32>> {
     let lock = folder.join("lock");
     let holds_lock = |id: &i32| {
@@ -58,7 +60,8 @@ pub fn lock_holder(folder: &Path) -> anyhow::Result<Option<i32>> {
 /// The keepers of the service's worker.
 pub fn keepers() -> anyhow::Result<Vec<i32>> {
     let worker = layout::folder(MemberRole::Worker);
-    let worker = worker.canonicalize().with_context(|| format!("resolving {}", worker.display()))?;
+    let worker =
+        worker.canonicalize().with_context(|| format!("resolving {}", worker.display()))?;
     let is_keeper = |id: &i32| {
         let process = proc_folder(*id);
         neighbours::keeper_folder(&process).is_some_and(|folder| folder.starts_with(&worker))
@@ -86,18 +89,25 @@ pub fn options(id: i32, role: MemberRole) -> anyhow::Result<Variables> {
         let bytes = lote_client::text::read_bytes(&process.join(file), WORDS_BYTES_MAX)?;
         Ok(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
     };
-    let pair = |word: &String| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let pair = |word: &String| {
+        word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+    };
     let environment: Variables = words("environ")?.iter().filter_map(pair).collect();
     ensure!(
         environment.get("SYSTEMD_EXEC_PID") != Some(&id.to_string()),
-        "it belongs to another service, which `systemctl status {id}` names; disable and stop that service first"
+        "it belongs to another service, which `systemctl status {id}` names; disable and stop \
+         that service first"
     );
 
     let mut options = as_variables(role, words("cmdline")?, &environment)?;
     if let Some(file) = options.get_mut("LOTE_CONFIG") {
         let path = fs::read_link(process.join("cwd"))?.join(&*file);
         let is_hidden = ["/home", "/root", "/tmp"].iter().any(|folder| path.starts_with(folder));
-        ensure!(!is_hidden, "a service cannot rely on --config {}; move that file to /etc", path.display());
+        ensure!(
+            !is_hidden,
+            "a service cannot rely on --config {}; move that file to /etc",
+            path.display()
+        );
         *file = path.display().to_string();
     }
     Ok(options)
@@ -117,8 +127,9 @@ fn as_variables(
         MemberRole::Worker => WorkerArguments::augment_args(command),
     };
     // A member hides its `--join`, which `--replace` requires.
-    let parser =
-        command.clone().mut_args(|option| option.env(None).requires(clap::builder::Resettable::Reset));
+    let parser = command
+        .clone()
+        .mut_args(|option| option.env(None).requires(clap::builder::Resettable::Reset));
     let given = parser.try_get_matches_from(words)?;
 
     let mut variables = environment.clone();
@@ -127,8 +138,12 @@ fn as_variables(
         let Some(name) = option.get_env().and_then(|name| name.to_str()) else { continue };
         let id = option.get_id().as_str();
         if given.value_source(id) == Some(ValueSource::CommandLine) {
-            let values: Vec<_> =
-                given.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy()).collect();
+            let values: Vec<_> = given
+                .get_raw(id)
+                .into_iter()
+                .flatten()
+                .map(|value| value.to_string_lossy())
+                .collect();
             variables.insert(name.to_owned(), values.join(","));
         } else if let Some(value) = environment.get(name) {
             variables.insert(name.to_owned(), value.clone());
@@ -145,12 +160,15 @@ mod tests {
 
     #[test]
     fn options_override_variables_and_no_token_is_kept() {
-        let words =
-            "lote --log info coordinator --data-dir d --replace old --discover --peer a --peer=b --name new";
+        let words = "lote --log info coordinator --data-dir d --replace old --discover --peer a \
+                     --peer=b --name new";
         let environment = parse("LOTE_NAME=old\nLOTE_DOMAIN=lab\nLOTE_JOIN=pipe:3\nPASSWORD=x");
         assert_eq!(
-            as_variables(MemberRole::Coordinator, shell_words::split(words).unwrap(), &environment).unwrap(),
-            parse("LOTE_LOG=info\nLOTE_DISCOVER=true\nLOTE_PEER=a,b\nLOTE_NAME=new\nLOTE_DOMAIN=lab")
+            as_variables(MemberRole::Coordinator, shell_words::split(words).unwrap(), &environment)
+                .unwrap(),
+            parse(
+                "LOTE_LOG=info\nLOTE_DISCOVER=true\nLOTE_PEER=a,b\nLOTE_NAME=new\nLOTE_DOMAIN=lab"
+            )
         );
     }
 }

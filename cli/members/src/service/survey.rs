@@ -21,7 +21,8 @@ pub struct Survey {
     pub needs_program: bool,
     pub needs_user: bool,
     pub outdated_files: Vec<ShippedFile>,
-    /// Whether the coordinator has run, and no `install` was interrupted while it created the cluster.
+    /// Whether the coordinator has run, and no `install` was interrupted while it created the
+    /// cluster.
     pub is_cluster_set_up: bool,
     pub has_backups: bool,
     pub slurm: SlurmCommands,
@@ -70,7 +71,8 @@ impl Survey {
             needs_user: system::id_of("passwd", layout::USER)?.is_none(),
             outdated_files: outdated_files()?,
             is_cluster_set_up: has_run && !Path::new(layout::UNFINISHED).exists(),
-            has_backups: backups.exists() && !rotation::backups(backups).context(layout::BACKUPS)?.is_empty(),
+            has_backups: backups.exists()
+                && !rotation::backups(backups).context(layout::BACKUPS)?.is_empty(),
             slurm: slurm_commands(),
             coordinator: MemberSurvey::take(MemberRole::Coordinator)?,
             worker: MemberSurvey::take(MemberRole::Worker)?,
@@ -103,7 +105,8 @@ fn membership(role: MemberRole) -> anyhow::Result<Option<SavedMembership>> {
     let folder = layout::folder(role);
     if role == MemberRole::Worker {
         let saved = cluster::facts::<SavedWorker>(folder)?;
-        return Ok(saved.map(|saved| SavedMembership { authority: saved.authority, tokens: saved.tokens() }));
+        return Ok(saved
+            .map(|saved| SavedMembership { authority: saved.authority, tokens: saved.tokens() }));
     }
 
     let Some(saved) = cluster::facts::<SavedCoordinator>(folder)? else { return Ok(None) };
@@ -123,10 +126,13 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     if data_dir::is_member(worker) {
         ensure!(
             fs::metadata(worker.join(data_dir::CLUSTER_FILE))?.uid() == 0,
-            "the worker in {} is not root's, and the service runs as root; remove that host and its folder, and join again",
+            "the worker in {} is not root's, and the service runs as root; remove that host and \
+             its folder, and join again",
             worker.display()
         );
-    } else if let Some(other) = crate::folder::of_worker().filter(|other| data_dir::is_member(other)) {
+    } else if let Some(other) =
+        crate::folder::of_worker().filter(|other| data_dir::is_member(other))
+    {
         bail!(
             "this machine has a worker in {}; stop it with Ctrl-C, and rename that folder to {}",
             other.display(),
@@ -137,8 +143,8 @@ fn check_no_other_set_up() -> anyhow::Result<()> {
     let built_in = layout::folder(MemberRole::Coordinator).join("workers");
     ensure!(
         !built_in.exists(),
-        "tasks of the built-in workers in {} could read the cluster's keys; replace those workers (`lote docs cluster`), and move that \
-         folder away",
+        "tasks of the built-in workers in {} could read the cluster's keys; replace those workers \
+         (`lote docs cluster`), and move that folder away",
         built_in.display()
     );
     Ok(())
@@ -155,14 +161,15 @@ fn needs_program() -> anyhow::Result<bool> {
     for folder in program.ancestors().skip(1).filter(|folder| folder.exists()) {
         ensure!(
             is_roots(&fs::metadata(folder)?),
-            "other users could replace {}, which runs as root; first run `chown root: {1} && chmod go-w {1}`",
+            "other users could replace {}, which runs as root; first run `chown root: {1} && \
+             chmod go-w {1}`",
             program.display(),
             folder.display()
         );
     }
 
-    let is_usable =
-        fs::symlink_metadata(program).is_ok_and(|facts| is_roots(&facts) && facts.mode() & 0o005 == 0o005);
+    let is_usable = fs::symlink_metadata(program)
+        .is_ok_and(|facts| is_roots(&facts) && facts.mode() & 0o005 == 0o005);
     let is_current = is_usable && is_this_build(program)?;
     ensure!(
         is_current || !layout::is_packaged(),
@@ -174,7 +181,8 @@ fn needs_program() -> anyhow::Result<bool> {
 
 fn is_this_build(program: &Path) -> anyhow::Result<bool> {
     let own = rustix::process::getpid().as_raw_nonzero().get();
-    Ok(process::runs_program(own, program) || hash_of(program)? == hash_of(Path::new(THIS_PROGRAM))?)
+    Ok(process::runs_program(own, program)
+        || hash_of(program)? == hash_of(Path::new(THIS_PROGRAM))?)
 }
 
 fn local_files() -> impl Iterator<Item = PathBuf> {
@@ -185,7 +193,8 @@ fn outdated_files() -> anyhow::Result<Vec<ShippedFile>> {
     if layout::is_packaged() {
         ensure!(
             local_files().next().is_none(),
-            "an installation in /usr/local hides the package; first run `lote service uninstall`, and delete {}",
+            "an installation in /usr/local hides the package; first run `lote service uninstall`, \
+             and delete {}",
             layout::LOCAL_PROGRAM
         );
         return Ok(Vec::new());
@@ -219,8 +228,13 @@ fn slurm_commands() -> SlurmCommands {
         return SlurmCommands::Foreign(foreign);
     }
 
-    let is_linked = |path: PathBuf| fs::read_link(path).is_ok_and(|target| target == layout::program());
-    if slurm_paths(layout::LOCAL_BIN).all(is_linked) { SlurmCommands::Linked } else { SlurmCommands::Missing }
+    let is_linked =
+        |path: PathBuf| fs::read_link(path).is_ok_and(|target| target == layout::program());
+    if slurm_paths(layout::LOCAL_BIN).all(is_linked) {
+        SlurmCommands::Linked
+    } else {
+        SlurmCommands::Missing
+    }
 }
 
 /// The parts of an installation that `uninstall` removes.
@@ -237,8 +251,13 @@ impl Installation {
         let worker = layout::unit(MemberRole::Worker);
         let coordinator = layout::unit(MemberRole::Coordinator);
         let mut units = Vec::new();
-        for unit in [worker, layout::WORKER_MOUNT, layout::BACKUP_TIMER, layout::BACKUP_SERVICE, coordinator]
-        {
+        for unit in [
+            worker,
+            layout::WORKER_MOUNT,
+            layout::BACKUP_TIMER,
+            layout::BACKUP_SERVICE,
+            coordinator,
+        ] {
             if !system::property(unit, "FragmentPath")?.is_empty() {
                 units.push(unit);
             }

@@ -22,7 +22,8 @@ pub fn has_systemd() -> bool {
 pub fn lock() -> anyhow::Result<File> {
     ensure!(
         has_systemd(),
-        "systemd does not run on this machine; `lote docs deploy/README` shows how to start a lab without it"
+        "systemd does not run on this machine; `lote docs deploy/README` shows how to start a lab \
+         without it"
     );
     let file = File::options().create(true).append(true).mode(0o600).open(LOCK).context(LOCK)?;
     file.try_lock().context("another `lote service` is running; wait for its end")?;
@@ -54,13 +55,15 @@ pub fn systemctl(words: &[&str]) -> anyhow::Result<()> {
 }
 
 pub fn property(unit: &str, name: &str) -> anyhow::Result<String> {
-    let value = run(tool("systemctl").args(["show", &format!("--property={name}"), "--value", unit]));
+    let value =
+        run(tool("systemctl").args(["show", &format!("--property={name}"), "--value", unit]));
     value.with_context(|| format!("asking systemd about {unit}"))
 }
 
 pub fn main_process(unit: &str) -> anyhow::Result<Option<i32>> {
     let id = property(unit, "MainPID")?;
-    let id: i32 = id.parse().with_context(|| format!("systemd gives `{id}` as the process of {unit}"))?;
+    let id: i32 =
+        id.parse().with_context(|| format!("systemd gives `{id}` as the process of {unit}"))?;
     Ok((id != 0).then_some(id))
 }
 
@@ -80,7 +83,8 @@ pub fn id_of(database: &str, name: &str) -> anyhow::Result<Option<u32>> {
     if output.status.code() == Some(NOT_FOUND) {
         return Ok(None);
     }
-    let id = String::from_utf8_lossy(&output.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
+    let id =
+        String::from_utf8_lossy(&output.stdout).split(':').nth(2).and_then(|id| id.parse().ok());
     id.map(Some).with_context(|| format!("`getent {database} {name}` prints no id"))
 }
 
@@ -96,8 +100,12 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<()> {
     lote_client::private_file::write_with_mode(path, content, mode)
 }
 
-/// Repeats `attempt` until it succeeds, for a limited time and while `has_hope`. Otherwise returns its last error.
-pub fn retry<T>(has_hope: impl Fn() -> bool, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+/// Repeats `attempt` until it succeeds, for a limited time and while `has_hope`. Otherwise returns
+/// its last error.
+pub fn retry<T>(
+    has_hope: impl Fn() -> bool,
+    attempt: impl Fn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let deadline = clock::monotonic() + WAIT_MAX;
     loop {
         match attempt() {

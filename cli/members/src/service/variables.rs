@@ -1,5 +1,5 @@
-//! The settings of a service, in the format of systemd's `EnvironmentFile=`. Unlike a shell, systemd takes the whole rest of a line as
-//! the value.
+//! The settings of a service, in the format of systemd's `EnvironmentFile=`. Unlike a shell,
+//! systemd takes the whole rest of a line as the value.
 
 use std::collections::BTreeMap;
 use std::str::Chars;
@@ -73,7 +73,11 @@ mod tests {
             ("A=1\nA=2\\\n3\n", "23"),
             ("A=\n;B=1", ""),
         ] {
-            assert_eq!(parse(text), Variables::from([("A".to_owned(), value.to_owned())]), "{text}");
+            assert_eq!(
+                parse(text),
+                Variables::from([("A".to_owned(), value.to_owned())]),
+                "{text}"
+            );
         }
     }
 

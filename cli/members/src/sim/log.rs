@@ -1,17 +1,20 @@
-//! Reads job logs: the Standard Workload Format of the Parallel Workloads Archive, and the output of `sacct -P`.
+//! Reads job logs: the Standard Workload Format of the Parallel Workloads Archive, and the output
+//! of `sacct -P`.
 
 use super::sacct::Columns;
 use anyhow::{Context, bail, ensure};
 use lote_coordinator::scheduling::replay::LoggedJob;
 use lote_shared::model::Resources;
 
-/// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it would never end.
+/// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it
+/// would never end.
 pub const TIME_MAX_S: f64 = 3.2e9;
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Log {
     pub jobs: Vec<LoggedJob>,
-    /// The number of jobs that never ran, for example because they were cancelled while they waited.
+    /// The number of jobs that never ran, for example because they were cancelled while they
+    /// waited.
     pub never_ran: usize,
     /// The cores of the whole cluster, if the log names them.
     pub cores: Option<u32>,
@@ -19,7 +22,8 @@ pub struct Log {
     pub ignored: Vec<String>,
 }
 
-/// The names by which jobs in the Standard Workload Format can be selected, and the indexes of these fields.
+/// The names by which jobs in the Standard Workload Format can be selected, and the indexes of
+/// these fields.
 const SWF_COLUMNS: [(&str, usize); 5] =
     [("user", 11), ("group", 12), ("executable", 13), ("queue", 14), ("partition", 15)];
 
@@ -30,16 +34,18 @@ pub struct Marks<'a> {
     pub interactive: &'a [String],
 }
 
-/// Selects the lines that meet all conditions of any one list. A condition is the index of a field, and its value.
+/// Selects the lines that meet all conditions of any one list. A condition is the index of a field,
+/// and its value.
 struct Selection<'a>(Vec<Vec<(usize, &'a str)>>);
 
 impl<'a> Selection<'a> {
-    /// Parses lists like `JobName=sweep,User=ann`. Without `columns` the log is in the Standard Workload Format.
+    /// Parses lists like `JobName=sweep,User=ann`. Without `columns` the log is in the Standard
+    /// Workload Format.
     fn parse(lists: &'a [String], columns: Option<&Columns>) -> anyhow::Result<Selection<'a>> {
         let condition = |text: &'a str| {
-            let (name, value) = text
-                .split_once('=')
-                .with_context(|| format!("`{text}` selects no jobs; write it like JobName=sweep"))?;
+            let (name, value) = text.split_once('=').with_context(|| {
+                format!("`{text}` selects no jobs; write it like JobName=sweep")
+            })?;
             let index = match columns {
                 Some(columns) => columns.find(&[name]),
                 None => SWF_COLUMNS
@@ -57,7 +63,9 @@ impl<'a> Selection<'a> {
     }
 
     fn has(&self, fields: &[&str]) -> bool {
-        self.0.iter().any(|list| list.iter().all(|(index, value)| fields.get(*index) == Some(value)))
+        self.0
+            .iter()
+            .any(|list| list.iter().all(|(index, value)| fields.get(*index) == Some(value)))
     }
 
     fn reads(&self, column: usize) -> bool {
@@ -69,15 +77,18 @@ impl Log {
     pub fn read(text: &str, marks: Marks) -> anyhow::Result<Log> {
         let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
         let mut lines = lines.filter(|(_, line)| line.contains(char::is_alphanumeric)).peekable();
-        let header =
-            lines.next_if(|(_, line)| line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic));
+        let header = lines.next_if(|(_, line)| {
+            line.trim_start_matches([' ', '"']).starts_with(char::is_alphabetic)
+        });
         let columns = header.map(|(_, header)| Columns::read(header)).transpose()?;
         let preemptible = Selection::parse(marks.preemptible, columns.as_ref())?;
         let interactive = Selection::parse(marks.interactive, columns.as_ref())?;
 
         let unread = columns.iter().flat_map(Columns::unread);
-        let ignored = unread.filter(|(index, _)| !preemptible.reads(*index) && !interactive.reads(*index));
-        let mut log = Log { ignored: ignored.map(|(_, name)| name.to_owned()).collect(), ..Log::default() };
+        let ignored =
+            unread.filter(|(index, _)| !preemptible.reads(*index) && !interactive.reads(*index));
+        let mut log =
+            Log { ignored: ignored.map(|(_, name)| name.to_owned()).collect(), ..Log::default() };
         for (number, line) in lines {
             let fields = columns
                 .as_ref()
@@ -103,7 +114,12 @@ impl Log {
             marks.interactive.is_empty() || log.jobs.iter().any(|job| job.is_interactive),
             "no job matches --interactive"
         );
-        let first = log.jobs.iter().map(|job| job.submit_ms).min().context("the log has no job that ran")?;
+        let first = log
+            .jobs
+            .iter()
+            .map(|job| job.submit_ms)
+            .min()
+            .context("the log has no job that ran")?;
         log.jobs.iter_mut().for_each(|job| job.submit_ms -= first);
         Ok(log)
     }
@@ -116,19 +132,25 @@ impl Log {
         }
     }
 
-    /// Reads a line of the Standard Workload Format: 18 numbers, of which −1 means "unknown", or a comment.
+    /// Reads a line of the Standard Workload Format: 18 numbers, of which −1 means "unknown", or a
+    /// comment.
     fn read_swf(&mut self, line: &str, fields: &[&str]) -> anyhow::Result<Option<LoggedJob>> {
         if let Some(comment) = line.strip_prefix(';') {
-            match comment.split_once(':').map(|(name, value)| (name.trim(), value.trim().parse().ok())) {
+            match comment
+                .split_once(':')
+                .map(|(name, value)| (name.trim(), value.trim().parse().ok()))
+            {
                 Some(("MaxProcs", cores)) => self.cores = cores.or(self.cores),
                 Some(("MaxNodes", nodes)) => self.cores = self.cores.or(nodes),
                 _ => {}
             }
             return Ok(None);
         }
-        let [_, submit, _, run, given, _, _, asked, limit, kib_per_core, _, user, ..] = fields[..] else {
+        let [_, submit, _, run, given, _, _, asked, limit, kib_per_core, _, user, ..] = fields[..]
+        else {
             bail!(
-                "a job in the Standard Workload Format has 18 fields, and this line has {}; the output of `sacct -P` needs its header",
+                "a job in the Standard Workload Format has 18 fields, and this line has {}; the \
+                 output of `sacct -P` needs its header",
                 fields.len()
             );
         };
@@ -187,19 +209,23 @@ mod tests {
 
     #[test]
     fn the_standard_workload_format_is_read() {
-        let text = "\u{feff}; MaxNodes: 8\r\n; MaxProcs: 64\r\n\r\n1 100 5 60 4 -1 -1 -1 120 2048 1 7 1 -1 -1 -1 -1 -1\r\n\
-                    2 130 0 -1 -1 -1 -1 8 60 -1 5 7 1 -1 -1 -1 -1 -1\n3\t160\t0\t30.0\t1\t-1\t-1\t2\t-1\t-1\t1\t9\n";
+        let text = "\u{feff}; MaxNodes: 8\r\n; MaxProcs: 64\r\n\r\n1 100 5 60 4 -1 -1 -1 120 2048 \
+                    1 7 1 -1 -1 -1 -1 -1\r\n2 130 0 -1 -1 -1 -1 8 60 -1 5 7 1 -1 -1 -1 -1 \
+                    -1\n3\t160\t0\t30.0\t1\t-1\t-1\t2\t-1\t-1\t1\t9\n";
         let jobs = vec![job("7", 0, 60, Some(120), (4, 8, 0)), job("9", 60, 30, None, (2, 0, 0))];
-        assert_eq!(read(text).unwrap(), Log { jobs, never_ran: 1, cores: Some(64), ..Log::default() });
+        assert_eq!(
+            read(text).unwrap(),
+            Log { jobs, never_ran: 1, cores: Some(64), ..Log::default() }
+        );
     }
 
     #[test]
     fn the_output_of_sacct_is_read_without_its_steps() {
-        let text = "JobID|User|Submit|Elapsed|Timelimit|AllocTRES|\n\
-                    7|anna|2026-01-01T08:00:00|1-00:00:10|2-00:00:00|billing=4,cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=1.5G,node=1|\n\
-                    7.batch||2026-01-01T08:00:00|1-00:00:10||cpu=4|\n\
-                    8_1|ben|2026-01-01T08:01:00|00:02:00|UNLIMITED|cpu=1|\n\
-                    9|ben|2026-01-01T08:02:00|00:00:00|Partition_Limit||\n";
+        let text = "JobID|User|Submit|Elapsed|Timelimit|AllocTRES|\n7|anna|2026-01-01T08:00:\
+                    00|1-00:00:10|2-00:00:00|billing=4,cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=1.5G,\
+                    node=1|\n7.batch||2026-01-01T08:00:00|1-00:00:10||cpu=4|\n\
+                    8_1|ben|2026-01-01T08:01:00|00:02:00|UNLIMITED|cpu=1|\n9|ben|2026-01-01T08:\
+                    02:00|00:00:00|Partition_Limit||\n";
         let jobs = vec![
             LoggedJob { machines: Some(1), ..job("anna", 0, 86_410, Some(172_800), (4, 1_536, 1)) },
             LoggedJob { array: Some(8), ..job("ben", 60, 120, None, (1, 0, 0)) },
@@ -217,8 +243,10 @@ mod tests {
             ("ReqMem|AllocTRES", "1G|mem=2G", 2_048, 0),
             ("ReqMem", "0?", 0, 0),
         ] {
-            let log = read(&format!("Submit|Elapsed|NCPUS|{columns}\n2026-01-01T08:00:00|01:00|4|{fields}"))
-                .unwrap();
+            let log = read(&format!(
+                "Submit|Elapsed|NCPUS|{columns}\n2026-01-01T08:00:00|01:00|4|{fields}"
+            ))
+            .unwrap();
             assert_eq!(log.jobs[0].resources, Resources { cores: 4, memory_mib, gpus }, "{fields}");
             assert!(log.ignored.is_empty(), "{columns}");
         }
@@ -226,22 +254,25 @@ mod tests {
 
     #[test]
     fn a_job_waits_for_machines_only_once_it_is_eligible() {
-        let text = "Submit|Eligible|Elapsed|NCPUS\n\
-                    2026-01-01T08:00:00|Unknown|01:00:00|1\n\
+        let text = "Submit|Eligible|Elapsed|NCPUS\n2026-01-01T08:00:00|Unknown|01:00:00|1\n\
                     2026-01-01T08:00:00|2026-01-01T09:00:00|01:00:00|1\n";
         assert_eq!(read(text).unwrap().jobs[1].submit_ms, 3_600_000);
     }
 
     #[test]
     fn jobs_are_selected_by_their_columns_and_other_columns_are_named() {
-        let lines =
-            ["ann|low", "ann|high", "bob|low"].map(|line| format!("{line}|2026-01-01T08:00:00|01:00|1|gpu"));
+        let lines = ["ann|low", "ann|high", "bob|low"]
+            .map(|line| format!("{line}|2026-01-01T08:00:00|01:00|1|gpu"));
         let text = format!("User|QOS|Submit|Elapsed|NCPUS|Partition\n{}", lines.join("\n"));
-        let select =
-            |list: &str| Log::read(&text, Marks { preemptible: &[list.to_owned()], interactive: &[] });
+        let select = |list: &str| {
+            Log::read(&text, Marks { preemptible: &[list.to_owned()], interactive: &[] })
+        };
 
         let log = select("qos=low,User=ann").unwrap();
-        assert_eq!(log.jobs.iter().map(|job| job.is_preemptible).collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(
+            log.jobs.iter().map(|job| job.is_preemptible).collect::<Vec<_>>(),
+            [true, false, false]
+        );
         assert_eq!(log.ignored, ["Partition"]);
         for (list, expected) in
             [("low", "write it like"), ("Name=a", "no column `Name`"), ("QOS=a", "no job matches")]
@@ -267,11 +298,21 @@ mod tests {
 
     #[test]
     fn a_log_that_a_spreadsheet_has_saved_gives_the_same_jobs() {
-        let text = "User|Submit|Elapsed|AllocTRES\nanna|2026-01-01T08:00:00|00:01:00|cpu=2,mem=1G\n|||\n";
+        let text =
+            "User|Submit|Elapsed|AllocTRES\nanna|2026-01-01T08:00:00|00:01:00|cpu=2,mem=1G\n|||\n";
         let quoted = format!("\"{}\"", text.trim().replace('|', "\";\"").replace('\n', "\"\r\n\""));
         for text in [text, &text.replace('|', "\t"), &quoted] {
-            assert_eq!(read(text).unwrap().jobs, [job("anna", 0, 60, None, (2, 1_024, 0))], "{text}");
+            assert_eq!(
+                read(text).unwrap().jobs,
+                [job("anna", 0, 60, None, (2, 1_024, 0))],
+                "{text}"
+            );
         }
-        assert!(read(&text.replace('|', ",")).unwrap_err().to_string().contains("`sacct -P` prints `|`"));
+        assert!(
+            read(&text.replace('|', ","))
+                .unwrap_err()
+                .to_string()
+                .contains("`sacct -P` prints `|`")
+        );
     }
 }

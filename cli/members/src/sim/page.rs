@@ -1,4 +1,5 @@
-//! The report of a replay as one HTML page: the cores in use and the waiting jobs over time, and the tables with bars.
+//! The report of a replay as one HTML page: the cores in use and the waiting jobs over time, and
+//! the tables with bars.
 
 use super::summary::{Figures, HEADINGS, Ran, Summary, USERS_SHOWN};
 use lote_shared::words::duration;
@@ -6,12 +7,16 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The number of columns of a chart.
 const STEPS: u64 = 400;
-const STYLE: &str = ":root{color-scheme:light dark}body{font:15px system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
-    svg{width:100%;height:10rem;border:1px solid gray;fill:#3b82c4}.axis{display:flex;justify-content:space-between}\
-    table{border-collapse:collapse;width:100%}td,th{padding:.2rem .5rem;text-align:right}td:first-child,th:first-child{text-align:left}\
-    .bar{background:#3b82c4;height:.8rem}.wide{width:25%}";
+const STYLE: &str = ":root{color-scheme:light dark}body{font:15px \
+                     system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 \
+                     1rem}svg{width:100%;height:10rem;border:1px solid \
+                     gray;fill:#3b82c4}.axis{display:flex;justify-content:\
+                     space-between}table{border-collapse:collapse;width:100%}td,th{padding:.2rem \
+                     .5rem;text-align:right}td:first-child,th:first-child{text-align:left}.\
+                     bar{background:#3b82c4;height:.8rem}.wide{width:25%}";
 
-/// The mean load in each chart column. Each period `(from, until, amount)` adds its amount to the load while it lasts.
+/// The mean load in each chart column. Each period `(from, until, amount)` adds its amount to the
+/// load while it lasts.
 fn means(span_ms: u64, periods: impl Iterator<Item = (u64, u64, f64)>) -> Vec<f64> {
     let step_ms = span_ms.div_ceil(STEPS).max(1);
     let mut means = vec![0.0; STEPS as usize];
@@ -56,9 +61,13 @@ fn table(heading: &str, groups: &[Figures]) -> Markup {
 pub fn of(summary: &Summary, jobs: &[Ran]) -> String {
     let span_ms = summary.span_ms;
     let in_use = |amount: fn(&Ran) -> u32| {
-        means(span_ms, jobs.iter().map(|job| (job.replayed.start_ms, job.end_ms(), amount(job).into())))
+        means(
+            span_ms,
+            jobs.iter().map(|job| (job.replayed.start_ms, job.end_ms(), amount(job).into())),
+        )
     };
-    let waiting = means(span_ms, jobs.iter().map(|job| (job.logged.submit_ms, job.replayed.start_ms, 1.0)));
+    let waiting =
+        means(span_ms, jobs.iter().map(|job| (job.logged.submit_ms, job.replayed.start_ms, 1.0)));
     let page = html! {
         (DOCTYPE)
         html lang="en" {

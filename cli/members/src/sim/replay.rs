@@ -18,7 +18,8 @@ use std::process::ExitCode;
 const FILE_MAX: u64 = 1 << 30;
 const MACHINES_MAX: usize = 10_000;
 
-/// Parses `8,32,2x64:512G:8`. If a machine's memory is omitted, it is 0 and the replay ignores the memory requests of jobs.
+/// Parses `8,32,2x64:512G:8`. If a machine's memory is omitted, it is 0 and the replay ignores the
+/// memory requests of jobs.
 fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
     let mut machines = Vec::new();
     for part in text.split(',').map(str::trim) {
@@ -33,7 +34,10 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
                 .transpose()
                 .ok()?;
             let gpus = amounts.next().map_or(Some(0), |gpus| gpus.parse().ok())?;
-            let count = count.parse::<usize>().ok().filter(|count| *count > 0 && amounts.next().is_none())?;
+            let count = count
+                .parse::<usize>()
+                .ok()
+                .filter(|count| *count > 0 && amounts.next().is_none())?;
             Some((count, Resources { cores, memory_mib: memory.map_or(0, Memory::mib), gpus }))
         };
         let (count, machine) = read().with_context(|| {
@@ -55,7 +59,8 @@ fn machines(text: &str) -> anyhow::Result<Vec<Resources>> {
 
 fn read(path: &Path, marks: Marks) -> anyhow::Result<Log> {
     let mut bytes = Vec::new();
-    let file = std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
+    let file =
+        std::fs::File::open(path).context("it cannot be opened (a scenario needs --seed)")?;
     file.take(FILE_MAX + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_MAX, "it is larger than 1 GiB; replay a part of it");
     ensure!(!bytes.starts_with(&[0x1f, 0x8b]), "it is compressed; `gunzip` unpacks it");
@@ -70,8 +75,9 @@ fn read(path: &Path, marks: Marks) -> anyhow::Result<Log> {
 }
 
 fn policy(what_if: &WhatIf) -> Policy {
-    let time =
-        |rule: Option<Seconds>| rule.map(|Seconds(seconds)| Some(u32::try_from(seconds).unwrap_or(u32::MAX)));
+    let time = |rule: Option<Seconds>| {
+        rule.map(|Seconds(seconds)| Some(u32::try_from(seconds).unwrap_or(u32::MAX)))
+    };
     let rules = PoolRulesPatch {
         default_time_s: time(what_if.default_time),
         max_time_s: time(what_if.max_time),
@@ -89,7 +95,10 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
     let marks = Marks { preemptible: &what_if.preemptible, interactive: &what_if.interactive };
     let mut log = read(path, marks).with_context(|| format!("the job log {}", path.display()))?;
     if !log.ignored.is_empty() {
-        eprintln!("lote: the replay ignores these columns: {}", output::one_line(&log.ignored.join(", ")));
+        eprintln!(
+            "lote: the replay ignores these columns: {}",
+            output::one_line(&log.ignored.join(", "))
+        );
     }
     ensure!(
         what_if.reclaim_idle.is_none() || log.jobs.iter().any(|job| job.busy_ms.is_some()),
@@ -103,7 +112,8 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
         (Some(text), _) => machines(text)?,
         (None, Some(cores @ 1..)) => vec![Resources { cores, ..Resources::default() }],
         (None, _) => anyhow::bail!(
-            "the log does not say how large its cluster was; name the machines, like --machines 4x32:256G:2"
+            "the log does not say how large its cluster was; name the machines, like --machines \
+             4x32:256G:2"
         ),
     };
     let has_memory = machines.iter().any(|machine| machine.memory_mib > 0);
@@ -114,7 +124,9 @@ pub fn main(path: &Path, options: &LogReplay, what_if: &WhatIf) -> anyhow::Resul
         "a rule for memory needs the memory of the machines, like --machines 4x32:256G"
     );
     if !has_memory && log.jobs.iter().any(|job| job.resources.memory_mib > 0) {
-        eprintln!("lote: the memory that jobs asked for is left out, because --machines names none");
+        eprintln!(
+            "lote: the memory that jobs asked for is left out, because --machines names none"
+        );
         log.jobs.iter_mut().for_each(|job| job.resources.memory_mib = 0);
     }
 

@@ -22,8 +22,21 @@ const GRES_PER_NODE: &[&str] = &["ReqGRES"];
 const TRES: &[&str] = &["AllocTRES", "ReqTRES"];
 /// Slurm has no such column; a site adds it from its monitoring.
 const GPU_BUSY: &[&str] = &["GpuBusy"];
-const KNOWN: [&[&str]; 13] =
-    [ID, USER, SUBMIT, ELIGIBLE, ELAPSED, LIMIT, CORES, NODES, MEMORY, GRES, GRES_PER_NODE, TRES, GPU_BUSY];
+const KNOWN: [&[&str]; 13] = [
+    ID,
+    USER,
+    SUBMIT,
+    ELIGIBLE,
+    ELAPSED,
+    LIMIT,
+    CORES,
+    NODES,
+    MEMORY,
+    GRES,
+    GRES_PER_NODE,
+    TRES,
+    GPU_BUSY,
+];
 
 /// Old versions of Slurm print the number of the GPU plugin in place of its name.
 const GPU_NAMES: [&str; 2] = ["gpu", "7696487"];
@@ -38,15 +51,18 @@ impl Columns {
     pub fn read(header: &str) -> anyhow::Result<Columns> {
         let separator = ['|', '\t', ';'].into_iter().find(|separator| header.contains(*separator));
         let separator = separator.context(
-            "the first line has no `|`, tab or `;` between the names of columns; `sacct -P` prints `|`",
+            "the first line has no `|`, tab or `;` between the names of columns; `sacct -P` \
+             prints `|`",
         )?;
-        let columns = Columns { names: cells(header, separator).map(str::to_owned).collect(), separator };
+        let columns =
+            Columns { names: cells(header, separator).map(str::to_owned).collect(), separator };
 
         for names in [SUBMIT, ELAPSED, &[TRES, CORES].concat()] {
             ensure!(
                 columns.find(names).is_some(),
-                "the first line names no column `{}`; `sacct -aXP -o JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all \
-                 that a replay needs",
+                "the first line names no column `{}`; `sacct -aXP -o \
+                 JobID,User,Submit,Eligible,Elapsed,Timelimit,AllocTRES` prints all that a replay \
+                 needs",
                 names[0]
             );
         }
@@ -54,7 +70,9 @@ impl Columns {
     }
 
     pub fn find(&self, names: &[&str]) -> Option<usize> {
-        names.iter().find_map(|name| self.names.iter().position(|column| column.eq_ignore_ascii_case(name)))
+        names
+            .iter()
+            .find_map(|name| self.names.iter().position(|column| column.eq_ignore_ascii_case(name)))
     }
 
     /// The indexes and names of the columns that [`Columns::job`] does not read.
@@ -76,7 +94,8 @@ impl Columns {
     pub fn job(&self, fields: &[&str]) -> anyhow::Result<Option<LoggedJob>> {
         ensure!(
             fields.len() == self.names.len(),
-            "the header has {} fields, and this line has {}; leave out columns with free text, such as JobName",
+            "the header has {} fields, and this line has {}; leave out columns with free text, \
+             such as JobName",
             self.names.len(),
             fields.len()
         );
@@ -86,12 +105,14 @@ impl Columns {
             return Ok(None);
         }
 
-        // Until a job is eligible, it waits for another job or a begin time, and more machines would not help.
+        // Until a job is eligible, it waits for another job or a begin time, and more machines
+        // would not help.
         let eligible = field(ELIGIBLE).filter(|time| !["Unknown", "None"].contains(time));
         let submit = time(field(SUBMIT).unwrap_or_default())?;
         let ready = eligible.map(time).transpose()?.unwrap_or(submit).max(submit);
 
-        let limit = field(LIMIT).filter(|limit| !["UNLIMITED", "Partition_Limit", "INVALID"].contains(limit));
+        let limit = field(LIMIT)
+            .filter(|limit| !["UNLIMITED", "Partition_Limit", "INVALID"].contains(limit));
         let (resources, machines) = self.resources(fields)?;
         Ok(Some(LoggedJob {
             user: field(USER).unwrap_or("unknown").to_owned(),
@@ -110,11 +131,14 @@ impl Columns {
     fn resources(&self, fields: &[&str]) -> anyhow::Result<(Resources, Option<u32>)> {
         let field = |names| self.field(fields, names);
         // For example `cpu=4,gres/gpu:a100=1,gres/gpu=1,mem=16G,node=1`.
-        let all_tres = || field(TRES).unwrap_or_default().split(',').filter_map(|part| part.split_once('='));
-        let tres = |wanted: &str| all_tres().find(|(name, _)| *name == wanted).map(|(_, value)| value);
+        let all_tres =
+            || field(TRES).unwrap_or_default().split(',').filter_map(|part| part.split_once('='));
+        let tres =
+            |wanted: &str| all_tres().find(|(name, _)| *name == wanted).map(|(_, value)| value);
 
         let cores = field(CORES).or(tres("cpu")).map(count).transpose()?.unwrap_or(0);
-        let machines = tres("node").or(field(NODES)).map(count).transpose()?.filter(|nodes| *nodes > 0);
+        let machines =
+            tres("node").or(field(NODES)).map(count).transpose()?.filter(|nodes| *nodes > 0);
         let nodes = machines.unwrap_or(1);
         let memory_mib = memory_mib(tres("mem").or(field(MEMORY)).unwrap_or("0"), cores, nodes)?;
 
@@ -163,14 +187,19 @@ fn memory_mib(text: &str, cores: u32, nodes: u32) -> anyhow::Result<u64> {
     };
     match text.trim_end_matches(['c', 'n', '?']) {
         "0" => Ok(0),
-        size => Ok(size.parse::<Memory>().map_err(anyhow::Error::msg)?.mib().saturating_mul(times.into())),
+        size => Ok(size
+            .parse::<Memory>()
+            .map_err(anyhow::Error::msg)?
+            .mib()
+            .saturating_mul(times.into())),
     }
 }
 
 /// Counts the GPUs in a list like `gpu:a100:2,mic:1`. An entry without a number means one.
 fn gpus_of_gres(text: &str) -> u32 {
-    let entries = text.split(',').filter(|entry| entry.split(':').any(|word| GPU_NAMES.contains(&word)));
-    let counts =
-        entries.map(|entry| entry.rsplit_once(':').and_then(|(_, last)| last.parse().ok()).unwrap_or(1));
+    let entries =
+        text.split(',').filter(|entry| entry.split(':').any(|word| GPU_NAMES.contains(&word)));
+    let counts = entries
+        .map(|entry| entry.rsplit_once(':').and_then(|(_, last)| last.parse().ok()).unwrap_or(1));
     counts.fold(0, u32::saturating_add)
 }

@@ -8,7 +8,8 @@ use lote_terminal::output::{self, Column, plain};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The minimum run time in the slowdown formula, so that short jobs do not dominate the mean. This value is usual in the literature.
+/// The minimum run time in the slowdown formula, so that short jobs do not dominate the mean. This
+/// value is usual in the literature.
 const BOUND_MS: u64 = 10_000;
 /// Maximum number of users in the text and HTML reports. The JSON lists all users.
 pub const USERS_SHOWN: usize = 15;
@@ -47,13 +48,16 @@ impl Figures {
     fn of(name: String, jobs: &[Ran]) -> Figures {
         let sum = |value: fn(&Ran) -> f64| jobs.iter().map(value).sum::<f64>();
         let slowdown = |job: &Ran| {
-            ((job.wait_ms() + job.replayed.run_ms) as f64 / job.replayed.run_ms.max(BOUND_MS) as f64).max(1.0)
+            ((job.wait_ms() + job.replayed.run_ms) as f64
+                / job.replayed.run_ms.max(BOUND_MS) as f64)
+                .max(1.0)
         };
         Figures {
             name,
             jobs: jobs.len(),
-            core_hours: sum(|job| f64::from(job.logged.resources.cores) * job.replayed.run_ms as f64)
-                / 3_600_000.0,
+            core_hours: sum(|job| {
+                f64::from(job.logged.resources.cores) * job.replayed.run_ms as f64
+            }) / 3_600_000.0,
             mean_wait_ms: (sum(|job| job.wait_ms() as f64) / jobs.len() as f64) as u64,
             longest_wait_ms: jobs.iter().map(Ran::wait_ms).max().unwrap_or(0),
             mean_bounded_slowdown: sum(slowdown) / jobs.len() as f64,
@@ -74,7 +78,8 @@ impl Figures {
     }
 }
 
-/// Formats a wait time. Long waits stay in hours, since whole days would hide the differences between two replays.
+/// Formats a wait time. Long waits stay in hours, since whole days would hide the differences
+/// between two replays.
 fn wait(ms: u64) -> String {
     match ms / 3_600_000 {
         ..48 => duration(ms),
@@ -99,7 +104,8 @@ pub struct Summary {
     pub reclaimed: usize,
     pub shells: usize,
     pub shells_within_minute: usize,
-    /// The time of preempted runs as a part of the useful time, in GPUs if any job has GPUs, and else in cores.
+    /// The time of preempted runs as a part of the useful time, in GPUs if any job has GPUs, and
+    /// else in cores.
     pub lost_work: f64,
     /// The time from the first submission to the end of the last job.
     pub span_ms: u64,
@@ -151,8 +157,9 @@ impl Skipped {
 
 fn lost_work(jobs: &[Ran]) -> f64 {
     let has_gpus = jobs.iter().any(|job| job.logged.resources.gpus > 0);
-    let weight =
-        |job: &Ran| f64::from(if has_gpus { job.logged.resources.gpus } else { job.logged.resources.cores });
+    let weight = |job: &Ran| {
+        f64::from(if has_gpus { job.logged.resources.gpus } else { job.logged.resources.cores })
+    };
     let lost: f64 = jobs.iter().map(|job| weight(job) * job.replayed.lost_ms as f64).sum();
     let useful: f64 = jobs.iter().map(|job| weight(job) * job.replayed.run_ms as f64).sum();
     lost / useful
@@ -168,7 +175,8 @@ fn grouped<'a, K: Ord>(
     groups.into_iter().map(|(key, jobs)| Figures::of(name(key), &jobs)).collect()
 }
 
-/// A job's size class: whether it has GPUs, and its number of GPUs (or else cores) rounded up to a power of two.
+/// A job's size class: whether it has GPUs, and its number of GPUs (or else cores) rounded up to a
+/// power of two.
 fn size_of(job: &Ran) -> (bool, u64) {
     let Resources { cores, gpus, .. } = job.logged.resources;
     (gpus > 0, u64::from(if gpus > 0 { gpus } else { cores }).next_power_of_two())
@@ -208,7 +216,9 @@ impl Summary {
             cut_short: jobs
                 .iter()
                 .filter(|job| !job.replayed.is_reclaimed)
-                .filter(|job| job.logged.limit_ms.is_none() && job.replayed.run_ms < job.logged.run_ms)
+                .filter(|job| {
+                    job.logged.limit_ms.is_none() && job.replayed.run_ms < job.logged.run_ms
+                })
                 .count(),
             preemptions: jobs.iter().map(|job| u64::from(job.replayed.preemptions)).sum(),
             reclaimed: jobs.iter().filter(|job| job.replayed.is_reclaimed).count(),
@@ -226,10 +236,14 @@ impl Summary {
 
     /// The sentences above the tables.
     pub fn sentences(&self) -> Vec<String> {
-        let gpus =
-            self.gpu_utilisation.map(|part| format!(", and the {} GPUs {:.0} %", self.gpus, part * 100.0));
-        let machines =
-            if self.machines == 1 { "one machine".to_owned() } else { format!("{} machines", self.machines) };
+        let gpus = self
+            .gpu_utilisation
+            .map(|part| format!(", and the {} GPUs {:.0} %", self.gpus, part * 100.0));
+        let machines = if self.machines == 1 {
+            "one machine".to_owned()
+        } else {
+            format!("{} machines", self.machines)
+        };
         let mut sentences = vec![format!(
             "{} jobs ran on {machines} in {}. The {} cores were {:.0} % busy{}.",
             self.all.jobs,
@@ -254,7 +268,10 @@ impl Summary {
         }
         if self.shells > 0 {
             let percent = 100.0 * self.shells_within_minute as f64 / self.shells as f64;
-            sentences.push(format!("Of {} shells, {percent:.1} % started within a minute.", self.shells));
+            sentences.push(format!(
+                "Of {} shells, {percent:.1} % started within a minute.",
+                self.shells
+            ));
         }
         sentences
     }
@@ -267,12 +284,15 @@ impl Summary {
 
     pub fn text(&self) -> String {
         let table = |heading: &'static str, rows: Vec<Vec<String>>| {
-            let columns: Vec<Column> =
-                std::iter::once(Column::Name(heading)).chain(HEADINGS.map(Column::Number)).collect();
+            let columns: Vec<Column> = std::iter::once(Column::Name(heading))
+                .chain(HEADINGS.map(Column::Number))
+                .collect();
             output::table(&columns, &rows).trim_end().to_owned()
         };
-        let sizes = table("SIZE", self.by_size.iter().chain([&self.all]).map(Figures::row).collect());
-        let users = table("USER", self.by_user.iter().take(USERS_SHOWN).map(Figures::row).collect());
+        let sizes =
+            table("SIZE", self.by_size.iter().chain([&self.all]).map(Figures::row).collect());
+        let users =
+            table("USER", self.by_user.iter().take(USERS_SHOWN).map(Figures::row).collect());
         [self.sentences().join("\n"), sizes, users]
             .into_iter()
             .chain(self.more_users())

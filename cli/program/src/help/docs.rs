@@ -25,16 +25,20 @@ fn answer(manual: &Manual, words: &str) -> Option<String> {
     if words.is_empty() {
         // Leave out the decision records, which are only for developers.
         let pages = manual.pages().filter(|(path, _)| !path.contains("/decisions/"));
-        return Some(pages.map(|(path, text)| format!("{:32} {}\n", name(path), title(text))).collect());
+        return Some(
+            pages.map(|(path, text)| format!("{:32} {}\n", name(path), title(text))).collect(),
+        );
     }
-    let is_wanted =
-        |path: &str| [name(path), path].contains(&words) || name(path).ends_with(&format!("/{words}"));
+    let is_wanted = |path: &str| {
+        [name(path), path].contains(&words) || name(path).ends_with(&format!("/{words}"))
+    };
     if let Some((_, text)) = manual.pages().find(|(path, _)| is_wanted(path)) {
         return Some(text.to_owned());
     }
     let found = manual.search(words);
-    let shown =
-        found.iter().map(|found| format!("{}: {}\n    {}\n", name(found.path), found.heading, found.line));
+    let shown = found
+        .iter()
+        .map(|found| format!("{}: {}\n    {}\n", name(found.path), found.heading, found.line));
     Some(shown.collect()).filter(|text: &String| !text.is_empty())
 }
 

@@ -12,8 +12,12 @@ fn cell(text: &str) -> String {
 
 /// The table row of an argument: its syntax, description and default.
 fn row(argument: &Arg) -> String {
-    let values: Vec<String> =
-        argument.get_value_names().unwrap_or_default().iter().map(|name| format!("<{name}>")).collect();
+    let values: Vec<String> = argument
+        .get_value_names()
+        .unwrap_or_default()
+        .iter()
+        .map(|name| format!("<{name}>"))
+        .collect();
     let takes = argument.get_action().takes_values();
     let name = match argument.get_long() {
         Some(long) if takes => format!("--{long} {}", values.join(" ")),
@@ -33,15 +37,20 @@ fn row(argument: &Arg) -> String {
     }
     let default: Vec<&str> =
         argument.get_default_values().iter().filter_map(|value| value.to_str()).collect();
-    let default =
-        if takes && !default.is_empty() { format!("`{}`", default.join(",")) } else { String::new() };
-    let variable = argument.get_env().and_then(|name| name.to_str()).map(|name| format!("`{name}`"));
+    let default = if takes && !default.is_empty() {
+        format!("`{}`", default.join(","))
+    } else {
+        String::new()
+    };
+    let variable =
+        argument.get_env().and_then(|name| name.to_str()).map(|name| format!("`{name}`"));
     format!("| `{}` | {text} | {default} | {} |\n", cell(&name), variable.unwrap_or_default())
 }
 
 fn write_command(page: &mut String, command: &Command, path: &str, common: &[String]) {
     let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-    let named = |argument: &&Arg| argument.get_long().is_none_or(|long| !EVERYWHERE.contains(&long));
+    let named =
+        |argument: &&Arg| argument.get_long().is_none_or(|long| !EVERYWHERE.contains(&long));
     let own: Vec<&Arg> =
         command.get_arguments().filter(|argument| !argument.is_hide_set()).filter(named).collect();
     write!(page, "\n## `{path}`\n\n{}.\n", cell(&about).trim_end_matches('.')).expect("text grows");
@@ -51,8 +60,10 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
         is_like_submit && argument.get_long().is_some() && common.contains(&row(argument))
     });
     if is_like_submit {
-        let names: Vec<String> =
-            same.iter().filter_map(|argument| Some(format!("`--{}`", argument.get_long()?))).collect();
+        let names: Vec<String> = same
+            .iter()
+            .filter_map(|argument| Some(format!("`--{}`", argument.get_long()?)))
+            .collect();
         write!(
             page,
             "\nThese options are as in [`lote job submit`](#lote-job-submit): {}.\n",
@@ -60,7 +71,8 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
         )
         .expect("text grows");
     }
-    let headings = [None].into_iter().chain(super::OPTIONS.iter().map(|(heading, _)| Some(*heading)));
+    let headings =
+        [None].into_iter().chain(super::OPTIONS.iter().map(|(heading, _)| Some(*heading)));
     for heading in headings.filter(|_| !command.has_subcommands()) {
         let heading_of = |argument: &Arg| {
             super::OPTIONS
@@ -82,7 +94,8 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
             .expect("text grows");
         }
     }
-    for below in command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
+    for below in
+        command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help")
     {
         write_command(page, below, &format!("{path} {}", below.get_name()), common);
     }
@@ -92,11 +105,12 @@ fn write_command(page: &mut String, command: &Command, path: &str, common: &[Str
 fn the_manual_has_all_commands() {
     let mut lote = crate::help::command();
     lote.build();
-    let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each takes `--help`; most take `--data-dir FOLDER`, \
-                    where the cluster's settings are ([the default](../workstation.md#which-cluster-a-command-uses)), and `--output json` for programs. \
-                    Settings of `lote up`, \
-                    `coordinator` and `worker` can also stand in a file (`--config FILE`, TOML): an option overrides its variable, which overrides \
-                    the file.\n"
+    let mut page = "# Commands\n\nWritten by `cargo xtask docs` from the program's own help. Each \
+                    takes `--help`; most take `--data-dir FOLDER`, where the cluster's settings \
+                    are ([the default](../workstation.md#which-cluster-a-command-uses)), and \
+                    `--output json` for programs. Settings of `lote up`, `coordinator` and \
+                    `worker` can also stand in a file (`--config FILE`, TOML): an option \
+                    overrides its variable, which overrides the file.\n"
         .to_owned();
     let submit = lote
         .find_subcommand("job")
@@ -104,8 +118,9 @@ fn the_manual_has_all_commands() {
         .expect("the command exists");
     let common: Vec<String> =
         submit.get_arguments().filter(|argument| !argument.is_hide_set()).map(row).collect();
-    for command in
-        lote.get_subcommands().filter(|command| !command.is_hide_set() && command.get_name() != "help")
+    for command in lote
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set() && command.get_name() != "help")
     {
         write_command(&mut page, command, &format!("lote {}", command.get_name()), &common);
     }

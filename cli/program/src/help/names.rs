@@ -1,6 +1,7 @@
 //! Shell completion for the names of pools, jobs, tasks, nodes and hosts.
 //!
-//! The id of an argument decides which names complete it, so a new command needs no change in this file.
+//! The id of an argument decides which names complete it, so a new command needs no change in this
+//! file.
 
 use anyhow::Context;
 use clap::{Arg, Command};
@@ -54,7 +55,8 @@ pub struct Arguments {
     words: Vec<String>,
 }
 
-/// Returns the argument id of the last word, and the earlier values by their ids. Returns `None` if the last word is not an argument.
+/// Returns the argument id of the last word, and the earlier values by their ids. Returns `None` if
+/// the last word is not an argument.
 fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, String>)> {
     let (_, before) = words.split_last()?;
     let mut command = root;
@@ -91,14 +93,20 @@ fn wanted(root: &Command, words: &[String]) -> Option<(String, BTreeMap<String, 
 /// The id of the positional argument at `place`. The last argument may take several values.
 fn at(command: &Command, place: usize) -> Option<String> {
     let all: Vec<&Arg> = command.get_positionals().collect();
-    let found = all.get(place).or_else(|| all.last().filter(|last| last.get_action().takes_values()))?;
+    let found =
+        all.get(place).or_else(|| all.last().filter(|last| last.get_action().takes_values()))?;
     Some(found.get_id().to_string())
 }
 
-async fn names(client: &Client, id: &str, known: &BTreeMap<String, String>) -> anyhow::Result<Vec<String>> {
+async fn names(
+    client: &Client,
+    id: &str,
+    known: &BTreeMap<String, String>,
+) -> anyhow::Result<Vec<String>> {
     let of = |name: &str| known.get(name).map(|name| part(name)).context("it is not there yet");
-    let ids =
-        |found: Vec<Value>| found.iter().filter_map(|one| one["id"].as_str().map(str::to_owned)).collect();
+    let ids = |found: Vec<Value>| {
+        found.iter().filter_map(|one| one["id"].as_str().map(str::to_owned)).collect()
+    };
     Ok(match id {
         "pool" => ids(client.list("/pools", SHOWN_MAX).await?),
         "schedule" => ids(client.list("/jobschedules", SHOWN_MAX).await?),
@@ -106,9 +114,13 @@ async fn names(client: &Client, id: &str, known: &BTreeMap<String, String>) -> a
             let (newest, _) = newest(client, &Filter::default(), SHOWN_MAX).await?;
             newest.into_iter().map(|job| job.job).collect()
         }
-        "task" | "tasks" => ids(client.list(&format!("/jobs/{}/tasks", of("job")?), SHOWN_MAX).await?),
+        "task" | "tasks" => {
+            ids(client.list(&format!("/jobs/{}/tasks", of("job")?), SHOWN_MAX).await?)
+        }
         "node" => ids(client.list(&format!("/pools/{}/nodes", of("pool")?), SHOWN_MAX).await?),
-        "host" => lote_client::members::hosts(client).await?.into_iter().map(|host| host.name).collect(),
+        "host" => {
+            lote_client::members::hosts(client).await?.into_iter().map(|host| host.name).collect()
+        }
         "needs" => {
             let Limits { limits } = client.fetch("/lote/limits").await?;
             limits.into_iter().map(|limit| limit.name).collect()

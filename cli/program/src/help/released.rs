@@ -1,6 +1,7 @@
 //! Checks that this build accepts every command line that a release accepted.
 //!
-//! To record a release, run these tests and those of `cli/slurm/src/released.rs` with `LOTE_RECORD_RELEASE=COMMIT`.
+//! To record a release, run these tests and those of `cli/slurm/src/released.rs` with
+//! `LOTE_RECORD_RELEASE=COMMIT`.
 
 use clap::{Arg, Command, CommandFactory};
 
@@ -21,7 +22,8 @@ fn lines(command: &Command, path: &str) -> Vec<String> {
     let options = command.get_arguments().filter(|argument| !argument.is_positional());
     // Skip `--help` and `--version`, which clap adds to every command.
     let options = options.filter(|option| !["help", "version"].contains(&option.get_id().as_str()));
-    let options: String = options.flat_map(spellings).map(|spelling| format!(" {spelling}")).collect();
+    let options: String =
+        options.flat_map(spellings).map(|spelling| format!(" {spelling}")).collect();
     let mut all = vec![format!("{path}{}:{options}", positionals.collect::<String>())];
     for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
         for name in std::iter::once(below.get_name()).chain(below.get_all_aliases()) {
@@ -39,12 +41,14 @@ fn spellings(option: &Arg) -> Vec<String> {
     let values = option.get_possible_values();
     let values: Vec<&str> = values.iter().flat_map(|value| value.get_name_and_aliases()).collect();
     let with_value = option.get_action().takes_values().then(|| format!("={}", values.join(",")));
-    let ends: Vec<String> = may_stand_alone(option).then(String::new).into_iter().chain(with_value).collect();
+    let ends: Vec<String> =
+        may_stand_alone(option).then(String::new).into_iter().chain(with_value).collect();
     names.flat_map(|name| ends.iter().map(move |end| format!("{name}{end}"))).collect()
 }
 
 fn may_stand_alone(option: &Arg) -> bool {
-    !option.get_action().takes_values() || option.get_num_args().is_some_and(|count| count.min_values() == 0)
+    !option.get_action().takes_values()
+        || option.get_num_args().is_some_and(|count| count.min_values() == 0)
 }
 
 fn named<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
@@ -58,7 +62,8 @@ fn named<'a>(command: &'a Command, option: &str) -> Option<&'a Arg> {
     }
 }
 
-/// Lists the parts of a recorded command that this build lacks: `lote host remove <HOST>: --force --output=text,json`.
+/// Lists the parts of a recorded command that this build lacks:
+/// `lote host remove <HOST>: --force --output=text,json`.
 fn lacks(lote: &Command, line: &str) -> Vec<String> {
     let (head, options) = line.split_once(':').expect("a colon");
     let words: Vec<&str> = head.split(' ').skip(1).collect();
@@ -74,7 +79,9 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
     let positionals = words.iter().filter(|word| word.starts_with(['<', '['])).count();
     let obligatory = words.iter().filter(|word| word.starts_with('<')).count();
     let now: Vec<&Arg> = command.get_positionals().collect();
-    if now.len() < positionals || now.iter().filter(|now| now.is_required_set()).count() > obligatory {
+    if now.len() < positionals
+        || now.iter().filter(|now| now.is_required_set()).count() > obligatory
+    {
         lacks.push(format!("{head}: takes other arguments"));
     }
     for option in options.split_whitespace() {
@@ -85,19 +92,26 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
             continue;
         };
         let possible = argument.get_possible_values();
-        let takes = |value: &str| possible.is_empty() || possible.iter().any(|one| one.matches(value, false));
+        let takes = |value: &str| {
+            possible.is_empty() || possible.iter().any(|one| one.matches(value, false))
+        };
         let values: Vec<&str> = values.into_iter().flat_map(|values| values.split(',')).collect();
-        // A flag is recorded without `=`. An option with an optional value is recorded both with and without `=`.
+        // A flag is recorded without `=`. An option with an optional value is recorded both with
+        // and without `=`.
         let takes_values = argument.get_action().takes_values();
-        let is_understood = if values.is_empty() { may_stand_alone(argument) } else { takes_values };
+        let is_understood =
+            if values.is_empty() { may_stand_alone(argument) } else { takes_values };
         if !is_understood || !values.iter().all(|value| value.is_empty() || takes(value)) {
             lacks.push(format!("{head}: {name} takes other values"));
         }
     }
     let obligatory = command.get_opts().filter(|option| option.is_required_set());
-    let is_known =
-        |option: &&Arg| option.get_long().is_some_and(|long| options.contains(&format!("--{long}=")));
-    lacks.extend(obligatory.filter(|option| !is_known(option)).map(|new| format!("{head}: wants {new}")));
+    let is_known = |option: &&Arg| {
+        option.get_long().is_some_and(|long| options.contains(&format!("--{long}=")))
+    };
+    lacks.extend(
+        obligatory.filter(|option| !is_known(option)).map(|new| format!("{head}: wants {new}")),
+    );
     lacks
 }
 
@@ -105,7 +119,8 @@ fn lacks(lote: &Command, line: &str) -> Vec<String> {
 fn all_commands_of_the_releases_are_understood() {
     let mut lote = crate::Arguments::command();
     lote.build();
-    let lines = RELEASES.iter().flat_map(|release| release.lines()).filter(|line| !line.starts_with('#'));
+    let lines =
+        RELEASES.iter().flat_map(|release| release.lines()).filter(|line| !line.starts_with('#'));
     let found: Vec<String> = lines.flat_map(|line| lacks(&lote, line)).collect();
     assert!(found.is_empty(), "programs written against a release break:\n{}", found.join("\n"));
     for (line, lack) in [
@@ -127,11 +142,18 @@ fn the_commands_of_this_build_can_be_recorded() {
     let mut lote = crate::Arguments::command();
     lote.build();
     let lines = lines(&lote, "lote");
-    assert!(lines.iter().any(|line| line.starts_with("lote job retry <JOB>: --id= ")), "{lines:#?}");
+    assert!(
+        lines.iter().any(|line| line.starts_with("lote job retry <JOB>: --id= ")),
+        "{lines:#?}"
+    );
     assert_eq!(lines.iter().flat_map(|line| lacks(&lote, line)).collect::<Vec<_>>(), [""; 0]);
     if let Ok(commit) = std::env::var("LOTE_RECORD_RELEASE") {
-        let head = format!("# Every command of release {commit}, written as in `release-07d097f.txt`.");
-        std::fs::write(format!("../tests/release-{commit}.txt"), format!("{head}\n{}\n", lines.join("\n")))
-            .unwrap();
+        let head =
+            format!("# Every command of release {commit}, written as in `release-07d097f.txt`.");
+        std::fs::write(
+            format!("../tests/release-{commit}.txt"),
+            format!("{head}\n{}\n", lines.join("\n")),
+        )
+        .unwrap();
     }
 }

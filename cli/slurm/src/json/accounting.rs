@@ -103,11 +103,15 @@ fn step(row: &Row, step: &Step) -> Value {
         (GPU, record.gpus.into()),
     ]);
 
-    // Slurm calls the measured use `requested`, and counts it in milliseconds and bytes. Only the largest process is measured.
+    // Slurm calls the measured use `requested`, and counts it in milliseconds and bytes. Only the
+    // largest process is measured.
     let cpu = (CPU, step.cpu_ms.0);
     let peak = (MEMORY, step.peak_kib.unwrap_or(0).saturating_mul(1_024));
     let measured = if record.tasks == 1 {
-        ["max", "min", "average", "total"].into_iter().map(|name| (name, tres(&[cpu, peak]))).collect()
+        ["max", "min", "average", "total"]
+            .into_iter()
+            .map(|name| (name, tres(&[cpu, peak])))
+            .collect()
     } else {
         let mean_cpu = (CPU, step.cpu_ms.0 / u64::from(record.tasks.max(1)));
         json!({ "max": tres(&[peak]), "min": [], "average": tres(&[mean_cpu]), "total": tres(&[cpu]) })

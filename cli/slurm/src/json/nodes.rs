@@ -72,10 +72,12 @@ pub fn partition(partition: &Partition) -> Value {
     })
 }
 
-/// An entry of `sinfo`. Slurm joins equal nodes, but here each node has an entry of its own. `partition` comes from [`partition`].
+/// An entry of `sinfo`. Slurm joins equal nodes, but here each node has an entry of its own.
+/// `partition` comes from [`partition`].
 pub fn summary(host: &Host, partition: &Value) -> Value {
     let outage = host.outage.as_ref();
-    let names = json!({ "nodes": [host.host], "hostnames": [host.host], "addresses": [host.address] });
+    let names =
+        json!({ "nodes": [host.host], "hostnames": [host.host], "addresses": [host.address] });
     let load = json!({ "load": range(host.load_hundredths().unwrap_or(0)) });
     let memory = json!({ "allocated": host.allocated().memory_mib, "free": range(optional(host.unused_memory_mib())) });
 

@@ -1,4 +1,5 @@
-//! `sacctmgr show`: users, accounts and limits. Any name is a valid account, so a user has the accounts that their jobs have named.
+//! `sacctmgr show`: users, accounts and limits. Any name is a valid account, so a user has the
+//! accounts that their jobs have named.
 
 use super::{HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::call::{self, Call, Command};
@@ -27,7 +28,8 @@ pub const COMMAND: Command = Command {
         ignored("readonly", 'r', Nothing, "it changes nothing"),
         VERSION,
     ],
-    operands: "show associations|users|accounts|qos|clusters [user=NAME] [account=NAME] [format=COLUMNS]",
+    operands: "show associations|users|accounts|qos|clusters [user=NAME] [account=NAME] \
+               [format=COLUMNS]",
 };
 
 const ASSOCIATIONS: &str = "Cluster,Account,User,Partition,Share,GrpTRES%30,QOS";
@@ -79,13 +81,14 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let (entity, conditions) = match &call.operands[..] {
         [verb, entity, rest @ ..] if is(verb, "show") || is(verb, "list") => (entity, rest),
         _ => bail!(
-            "only `sacctmgr show` is supported, as there are no trees of accounts or QOS; `lote person` and `lote limit` make changes"
+            "only `sacctmgr show` is supported, as there are no trees of accounts or QOS; `lote \
+             person` and `lote limit` make changes"
         ),
     };
-    let (entity, usual) = ENTITIES
-        .into_iter()
-        .find(|(name, _)| is(entity, name))
-        .with_context(|| format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands))?;
+    let (entity, usual) =
+        ENTITIES.into_iter().find(|(name, _)| is(entity, name)).with_context(|| {
+            format!("there is no list of `{entity}`; write sacctmgr {}", COMMAND.operands)
+        })?;
     let mut with_all = entity == "associations" || call.has("associations");
     let mut format = None;
     let mut users = Vec::new();
@@ -115,7 +118,8 @@ async fn report(call: Call) -> anyhow::Result<String> {
     } else {
         associations(&client, users).await?
     };
-    let selected = all.iter().filter(|(_, account)| admits(&accounts, account) && admits(&qos, "normal"));
+    let selected =
+        all.iter().filter(|(_, account)| admits(&accounts, account) && admits(&qos, "normal"));
     let lines: BTreeSet<(&str, &str)> = selected
         .filter_map(|(user, account)| match entity {
             "accounts" if account.is_empty() => None,
@@ -141,16 +145,21 @@ async fn report(call: Call) -> anyhow::Result<String> {
 }
 
 /// Pairs of user and account. A user who has named no account has one pair with an empty name.
-async fn associations(client: &Client, users: Vec<String>) -> anyhow::Result<BTreeSet<(String, String)>> {
+async fn associations(
+    client: &Client,
+    users: Vec<String>,
+) -> anyhow::Result<BTreeSet<(String, String)>> {
     let jobs = client
         .jobs(JobFilter { users: users.clone(), ..JobFilter::default() }.with(TaskDetail::Counts))
         .await?;
     let of_jobs = jobs
         .into_jobs()
         .filter_map(|job| job.slurm.map(|order| (job.owner.unwrap_or(order.user), order.account)));
-    let own = Some((user::me(client), variable("SBATCH_ACCOUNT"))).filter(|(me, _)| admits(&users, me));
+    let own =
+        Some((user::me(client), variable("SBATCH_ACCOUNT"))).filter(|(me, _)| admits(&users, me));
     let all: BTreeSet<(String, Option<String>)> = of_jobs.chain(own).collect();
-    let has_account = |user: &String| all.iter().any(|(other, account)| other == user && account.is_some());
+    let has_account =
+        |user: &String| all.iter().any(|(other, account)| other == user && account.is_some());
     let kept = all.iter().filter(|(user, account)| account.is_some() || !has_account(user));
     Ok(kept.map(|(user, account)| (user.clone(), account.clone().unwrap_or_default())).collect())
 }

@@ -36,7 +36,11 @@ async fn report(call: Call) -> anyhow::Result<String> {
 fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
     let task = &row.task;
     let nodes = row.nodes();
-    let code = if row.state.is_open() { String::new() } else { format!(" (exit code {})", row.exit().code) };
+    let code = if row.state.is_open() {
+        String::new()
+    } else {
+        format!(" (exit code {})", row.exit().code)
+    };
     let mut lines = vec![
         format!("Job ID: {}", row.id()),
         "Cluster: lote".to_owned(),
@@ -47,7 +51,8 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
     ];
     let (Some(started), Some(ended), Some(_)) = (task.started, task.ended, task.cpu_ms) else {
         lines.push(
-            "Efficiency not available: the job's usage is not reported. sstat measures a running job."
+            "Efficiency not available: the job's usage is not reported. sstat measures a running \
+             job."
                 .to_owned(),
         );
         return lines;
@@ -66,7 +71,9 @@ fn lines(row: &Row, steps: &[Step]) -> Vec<String> {
     ]);
     let largest = steps
         .iter()
-        .filter_map(|step| Some((step.peak_kib?.saturating_mul(step.record.tasks.into()), step.record.tasks)))
+        .filter_map(|step| {
+            Some((step.peak_kib?.saturating_mul(step.record.tasks.into()), step.record.tasks))
+        })
         .max();
     let Some((used_kib, tasks)) = largest else {
         lines.push("Memory Utilized: too little to measure".to_owned());

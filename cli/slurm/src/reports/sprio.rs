@@ -1,4 +1,5 @@
-//! `sprio`: the priority and the fair share of waiting jobs, which the scheduler compares in this order.
+//! `sprio`: the priority and the fair share of waiting jobs, which the scheduler compares in this
+//! order.
 
 use super::{HELP, Shares, VERSION};
 use crate::call::{self, Call, Command};
@@ -72,9 +73,15 @@ async fn report(call: Call) -> anyhow::Result<String> {
         "fairshare" => format!("{:.6}", shares.factor(row.job.owner.as_deref())),
         name => value(row, name, &Style::default()),
     };
-    columns::sort(&mut rows, call.get("sort").unwrap_or_default(), |key| field(key.parse().ok()?), cell)
-        .map_err(|key| anyhow!("Invalid sort specification: {key}"))?;
-    let header = (!call.has("noheader")).then(|| columns::line(&pieces, |(_, header)| (*header).to_owned()));
+    columns::sort(
+        &mut rows,
+        call.get("sort").unwrap_or_default(),
+        |key| field(key.parse().ok()?),
+        cell,
+    )
+    .map_err(|key| anyhow!("Invalid sort specification: {key}"))?;
+    let header =
+        (!call.has("noheader")).then(|| columns::line(&pieces, |(_, header)| (*header).to_owned()));
     let lines = rows.iter().map(|row| columns::line(&pieces, |field| cell(row, field)));
     Ok(header.into_iter().chain(lines).map(|line| line + "\n").collect())
 }

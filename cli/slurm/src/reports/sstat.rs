@@ -1,4 +1,5 @@
-//! `sstat`: the processor time and memory of running jobs. Workers measure a job as a whole, so its one line covers all of its steps.
+//! `sstat`: the processor time and memory of running jobs. Workers measure a job as a whole, so its
+//! one line covers all of its steps.
 
 use super::{FORMAT, HELP, NO_HEADER, PARSABLE, PARSABLE_2, VERSION};
 use crate::call::{self, Call, Command};
@@ -16,7 +17,12 @@ use std::process::ExitCode;
 pub const COMMAND: Command = Command {
     name: "sstat",
     options: &[
-        works("allsteps", 'a', Nothing, "as without it: the line `N.batch` covers all steps on all nodes"),
+        works(
+            "allsteps",
+            'a',
+            Nothing,
+            "as without it: the line `N.batch` covers all steps on all nodes",
+        ),
         same("fields", "format", Value),
         FORMAT,
         HELP,
@@ -78,12 +84,16 @@ async fn report(call: Call) -> anyhow::Result<String> {
     let client = call::client()?;
     let rows = selection.rows_once_started(&client, TaskDetail::Open).await?;
     for id in selection.ids.iter().filter(|id| !rows.iter().any(|row| id.names(row))) {
-        eprintln!("sstat: error: no steps running for job {}; sacct and seff show ended jobs", id.job);
+        eprintln!(
+            "sstat: error: no steps running for job {}; sacct and seff show ended jobs",
+            id.job
+        );
     }
     for row in &rows {
         let (job, task) = row.path_ids();
-        let machines: Vec<MachineUse> =
-            serde_json::from_value(client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?)?;
+        let machines: Vec<MachineUse> = serde_json::from_value(
+            client.get(&format!("/lote/jobs/{job}/tasks/{task}/use")).await?,
+        )?;
         let mut cpu_ms = 0;
         let mut memory_kib = 0;
         let mut largest = (0, "");

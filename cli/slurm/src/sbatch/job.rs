@@ -36,7 +36,8 @@ pub async fn prepare(
     directives: &Directives,
     mode: SubmitMode,
 ) -> Result<(Client, Submit), End> {
-    let folder = std::env::current_dir().map_err(|error| failed(format!("getcwd failed: {error}")))?;
+    let folder =
+        std::env::current_dir().map_err(|error| failed(format!("getcwd failed: {error}")))?;
     let mut job = JobDraft::read(directives)?;
 
     let client = call::client().map_err(|error| refused(&error))?;
@@ -67,8 +68,12 @@ pub async fn prepare(
 
     job.size.order.partition = pool.clone().unwrap_or_default();
     let pool_slots = partition.map(|partition| partition.slots_per_node);
-    let settings = SlurmSettings { pool_slots, mails_summary, ..job.settings(&script, &folder, mode) };
-    Ok((client, Submit::for_slurm(script.content, &job.request, job.size.resources, pool, settings)))
+    let settings =
+        SlurmSettings { pool_slots, mails_summary, ..job.settings(&script, &folder, mode) };
+    Ok((
+        client,
+        Submit::for_slurm(script.content, &job.request, job.size.resources, pool, settings),
+    ))
 }
 
 /// A job's request, and the size that it has so far.
@@ -95,7 +100,9 @@ impl JobDraft {
             job_naming: JobNaming::Numbers,
         };
         let request = JobRequest::read(directives, defaults, clock::wall()).map_err(|error| {
-            error.downcast_ref::<InvalidDependency>().map_or_else(|| failed(&error), dependency_problem)
+            error
+                .downcast_ref::<InvalidDependency>()
+                .map_or_else(|| failed(&error), dependency_problem)
         })?;
         if let Some(directive) = request.size.unsupported.first() {
             return Err(failed(format!(
@@ -106,13 +113,23 @@ impl JobDraft {
 
         let named_hosts = request.hosts.as_ref().map_or(0, |hosts| hosts.names.len() as u32);
         let node_counts = request.size.node_counts(named_hosts).map_err(failed)?;
-        let size = request.size_on(*node_counts.start(), ResourceOptions::default()).map_err(failed)?;
+        let size =
+            request.size_on(*node_counts.start(), ResourceOptions::default()).map_err(failed)?;
 
-        // Only steps use the distribution. Refuse a wrong one before the job has waited for its turn.
+        // Only steps use the distribution. Refuse a wrong one before the job has waited for its
+        // turn.
         if let Some(distribution) = &size.order.rare().distribution {
             distribution.parse::<Distribution>().map_err(failed)?;
         }
-        Ok(JobDraft { request, size, divisible: None, is_preemptible: false, node_counts, uid, user })
+        Ok(JobDraft {
+            request,
+            size,
+            divisible: None,
+            is_preemptible: false,
+            node_counts,
+            uid,
+            user,
+        })
     }
 
     pub fn size_on(&self, nodes: u32) -> Result<JobSize, End> {
@@ -121,14 +138,16 @@ impl JobDraft {
         Ok(size)
     }
 
-    /// The job's size if the cluster may divide its tasks among at most `machines_max` machines when it starts.
+    /// The job's size if the cluster may divide its tasks among at most `machines_max` machines
+    /// when it starts.
     fn size_in_parts(&self, partition: Option<&Partition>, machines_max: u32) -> Option<JobSize> {
         let names_hosts = self.request.hosts.as_ref().is_some_and(|hosts| !hosts.names.is_empty());
         if !partition?.divides_ranks || self.request.is_exclusive || names_hosts {
             return None;
         }
 
-        let ranks = Ranks { machines_max: machines_max.try_into().ok()?, ..self.request.size.ranks()? };
+        let ranks =
+            Ranks { machines_max: machines_max.try_into().ok()?, ..self.request.size.ranks()? };
         let mut size = self.size_on(1).ok()?;
         size.resources.ranks = Some(ranks);
         ranks.can_divide(&size.resources.request()?.resources).then_some(size)
@@ -145,7 +164,8 @@ impl JobDraft {
         self.request.warnings.push(warning.into());
     }
 
-    /// Chooses the number of machines. Refuses a job that the pool's machines or the user's limits can never run.
+    /// Chooses the number of machines. Refuses a job that the pool's machines or the user's limits
+    /// can never run.
     fn fit(
         &mut self,
         partitions: &Partitions,
@@ -158,7 +178,8 @@ impl JobDraft {
             && partition.is_some_and(|partition| !partition.takes_wide)
         {
             self.warn(format!(
-                "the job gets one node instead of {nodes}, because its partition gives a job no more"
+                "the job gets one node instead of {nodes}, because its partition gives a job no \
+                 more"
             ));
             self.size = self.size_on(1)?;
         }
@@ -180,10 +201,11 @@ impl JobDraft {
                 return Err(unavailable);
             }
 
-            // Tasks that do not fit on the fewest machines are spread over more, in equal parts if possible.
+            // Tasks that do not fit on the fewest machines are spread over more, in equal parts if
+            // possible.
             let more = self.size.order.nodes + 1..=*self.node_counts.end();
-            let sizes =
-                more.flat_map(|nodes| [self.size_on(nodes).ok(), self.size_in_parts(partition, nodes)]);
+            let sizes = more
+                .flat_map(|nodes| [self.size_on(nodes).ok(), self.size_in_parts(partition, nodes)]);
             let fitting = sizes.flatten().find(|size| lack(size).is_none());
             self.size = fitting.ok_or(unavailable)?;
         }
@@ -196,9 +218,9 @@ impl JobDraft {
             return Ok(());
         }
         match machines::exceeded_by(&partitions.each, &demand.resources, order.nodes) {
-            Some(why) => {
-                Err(failed(format!("Batch job submission failed: Job violates accounting/QOS policy: {why}")))
-            }
+            Some(why) => Err(failed(format!(
+                "Batch job submission failed: Job violates accounting/QOS policy: {why}"
+            ))),
             None => Ok(()),
         }
     }
@@ -216,26 +238,38 @@ impl JobDraft {
             && !self.request.is_exclusive
         {
             self.warn(format!(
-                "`{pool}` runs one job on each node; small jobs share the nodes of `lote pool create NAME --machines`"
+                "`{pool}` runs one job on each node; small jobs share the nodes of `lote pool \
+                 create NAME --machines`"
             ));
         }
     }
 
-    /// Warns if the job's mail cannot be sent. Returns whether a separate job has to send the mail about the end of this array.
+    /// Warns if the job's mail cannot be sent. Returns whether a separate job has to send the mail
+    /// about the end of this array.
     fn check_mail(&mut self, partition: Option<&Partition>) -> bool {
         let Some(mail) = &self.size.order.rare().mail else { return false };
         if let Some(Partition { pool, hosts, .. }) = partition
             && !hosts.iter().any(|host| host.sends_mail)
         {
-            self.warn(format!("no mail is sent, because no worker of `{pool}` has found a sendmail"));
+            self.warn(format!(
+                "no mail is sent, because no worker of `{pool}` has found a sendmail"
+            ));
             return false;
         }
 
-        self.request.array.is_some() && !mail.is_for_each_task && mail.is_for_any(&[Event::End, Event::Fail])
+        self.request.array.is_some()
+            && !mail.is_for_each_task
+            && mail.is_for_any(&[Event::End, Event::Fail])
     }
 
-    /// Collects the job's settings that `lote job submit` has no options for. `folder` is where the job is submitted.
-    pub(super) fn settings(&self, script: &Script, folder: &Path, mode: SubmitMode) -> SlurmSettings {
+    /// Collects the job's settings that `lote job submit` has no options for. `folder` is where the
+    /// job is submitted.
+    pub(super) fn settings(
+        &self,
+        script: &Script,
+        folder: &Path,
+        mode: SubmitMode,
+    ) -> SlurmSettings {
         let request = &self.request;
         let order = self.order(script, folder);
         let output = OutputTo {
@@ -265,10 +299,12 @@ impl JobDraft {
     /// Collects the options that the job's processes and Slurm's other commands need later.
     fn order(&self, script: &Script, folder: &Path) -> Order {
         let request = &self.request;
-        let work_dir = request.folder.as_ref().map_or_else(|| folder.to_owned(), |chdir| folder.join(chdir));
+        let work_dir =
+            request.folder.as_ref().map_or_else(|| folder.to_owned(), |chdir| folder.join(chdir));
         let words: Vec<&str> =
             [&script.path].into_iter().chain(&script.arguments).map(String::as_str).collect();
-        let default_stdout = if request.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
+        let default_stdout =
+            if request.array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
         let steps_signal = request.signal.as_ref().filter(|signal| !signal.is_for_shell());
 
         Order {

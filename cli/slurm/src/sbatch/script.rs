@@ -26,7 +26,10 @@ impl Script {
         let name = words.first().map(Path::new).and_then(Path::file_name);
         Script {
             content: format!("#!/bin/sh\n{line}").into(),
-            name: name.map_or_else(|| "interactive".to_owned(), |name| name.to_string_lossy().into_owned()),
+            name: name.map_or_else(
+                || "interactive".to_owned(),
+                |name| name.to_string_lossy().into_owned(),
+            ),
             path: "(null)".to_owned(),
             arguments: words,
             program: program.to_owned(),
@@ -38,7 +41,8 @@ impl Script {
             if !call.operands.is_empty() {
                 return Err(failed("Script arguments not permitted with --wrap option"));
             }
-            let text = format!("#!/bin/sh\n# This script was made by sbatch --wrap.\n\n{command}\n");
+            let text =
+                format!("#!/bin/sh\n# This script was made by sbatch --wrap.\n\n{command}\n");
             return Ok(Script {
                 content: text.into(),
                 name: "wrap".to_owned(),
@@ -53,24 +57,26 @@ impl Script {
         };
         let file = file.filter(|file| *file != "-" && *file != "/dev/stdin");
         let path = file.map(|file| {
-            find(file).ok_or_else(|| failed(format!("Unable to open file {file}{}", pasted_letter(file))))
+            find(file)
+                .ok_or_else(|| failed(format!("Unable to open file {file}{}", pasted_letter(file))))
         });
         let path = path.transpose()?;
         let mut bytes = Vec::new();
         let read = match &path {
-            Some(path) => {
-                fs::File::open(path).and_then(|file| file.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut bytes))
-            }
+            Some(path) => fs::File::open(path)
+                .and_then(|file| file.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut bytes)),
             None => std::io::stdin().lock().take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut bytes),
         };
         read.map_err(|error| {
-            let name =
-                path.as_ref().map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
+            let name = path
+                .as_ref()
+                .map_or_else(|| "standard input".to_owned(), |path| path.display().to_string());
             failed(format!("Unable to open file {name}: {error}"))
         })?;
         if bytes.len() as u64 > SCRIPT_BYTES_MAX {
             return Err(failed(
-                "Batch job submission failed: Pathname of a file, directory or other parameter too long: the script has more than 4 MiB",
+                "Batch job submission failed: Pathname of a file, directory or other parameter \
+                 too long: the script has more than 4 MiB",
             ));
         }
         let content = text::of_script(bytes);
@@ -79,11 +85,14 @@ impl Script {
         }
         if !content.starts_with(b"#!") {
             return Err(failed(
-                "This does not look like a batch script.  The first\nline must start with #! followed by the path to an interpreter.\n\
-                 For instance: #!/bin/sh",
+                "This does not look like a batch script.  The first\nline must start with #! \
+                 followed by the path to an interpreter.\nFor instance: #!/bin/sh",
             ));
         }
-        let name = path.as_deref().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
+        let name = path
+            .as_deref()
+            .and_then(Path::file_name)
+            .map(|name| name.to_string_lossy().into_owned());
         Ok(Script {
             content,
             name: name.unwrap_or_else(|| "sbatch".to_owned()),

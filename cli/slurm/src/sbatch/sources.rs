@@ -14,7 +14,8 @@ const LISTS: [&str; 7] =
 /// These options override each other.
 const MEMORY: [&str; 3] = ["mem", "mem-per-cpu", "mem-per-gpu"];
 
-/// Merges the options from all sources. The command line overrides variables, which override the script.
+/// Merges the options from all sources. The command line overrides variables, which override the
+/// script.
 pub fn merge_options(
     call: &Call,
     script: &str,
@@ -23,7 +24,9 @@ pub fn merge_options(
     let mut all = directives(script);
     if let Some(unknown) = all.iter().find(|directive| !is_option(&directive.option)) {
         let why = match unknown.option.as_str() {
-            "hetjob" => "heterogeneous jobs are not supported; submit a job for each part".to_owned(),
+            "hetjob" => {
+                "heterogeneous jobs are not supported; submit a job for each part".to_owned()
+            }
             option => format!("unrecognized option '{option}'{}", pasted_letter(option)),
         };
         return Err(failed(format!("line {} of the script: {why}", unknown.line)));
@@ -34,14 +37,19 @@ pub fn merge_options(
     let of_variables =
         variables.into_iter().filter_map(|(name, value)| Some((option_of_variable(&name)?, value)));
     let typed = call.options().map(|(option, value)| (option.to_owned(), value.to_owned()));
-    all.extend(of_variables.chain(typed).map(|(option, value)| Directive { line: 0, option, value }));
+    all.extend(of_variables.chain(typed).map(|(option, value)| Directive {
+        line: 0,
+        option,
+        value,
+    }));
 
     let mut all = Directives(all);
     drop_overridden(&mut all);
 
     // The command line was judged when it was parsed.
     let untyped = all.0.iter().filter(|directive| !call.has(&directive.option));
-    COMMAND.judge(untyped.map(|directive| (directive.option.as_str(), directive.value.as_str())))?;
+    COMMAND
+        .judge(untyped.map(|directive| (directive.option.as_str(), directive.value.as_str())))?;
     Ok(all)
 }
 
@@ -60,7 +68,8 @@ fn option_of_variable(variable: &str) -> Option<String> {
 }
 
 fn drop_overridden(all: &mut Directives) {
-    // Job templates often leave a list empty. An empty list also cancels earlier values of the option.
+    // Job templates often leave a list empty. An empty list also cancels earlier values of the
+    // option.
     for list in LISTS {
         if all.value(list) == Some("") {
             all.take(list);
@@ -68,8 +77,12 @@ fn drop_overridden(all: &mut Directives) {
     }
 
     if let Some(last) = all.last_of(&MEMORY).map(|directive| directive.option.clone()) {
-        all.0.retain(|directive| !MEMORY.contains(&directive.option.as_str()) || directive.option == last);
+        all.0.retain(|directive| {
+            !MEMORY.contains(&directive.option.as_str()) || directive.option == last
+        });
     }
 
-    all.0.retain(|directive| directive.option != "gres" || !["", "none"].contains(&directive.value.as_str()));
+    all.0.retain(|directive| {
+        directive.option != "gres" || !["", "none"].contains(&directive.value.as_str())
+    });
 }

@@ -6,7 +6,11 @@ use lote_jobs::submit::Submit;
 use lote_shared::model::OutputTo;
 
 /// Builds the job's options from a command line, a script and variables.
-fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Order, Submit), String> {
+fn ordered(
+    words: &str,
+    script: &str,
+    variables: &[(&str, &str)],
+) -> Result<(Order, Submit), String> {
     let said = |end| match end {
         End::Printed(text) | End::Failed(text) => text,
     };
@@ -14,9 +18,13 @@ fn ordered(words: &str, script: &str, variables: &[(&str, &str)]) -> Result<(Ord
     let call = COMMAND.read(&words, true).map_err(said)?;
     let text = format!("#!/bin/sh\n{script}\n");
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let job = JobDraft::read(&merge_options(&call, &text, variables).map_err(said)?).map_err(said)?;
-    let settings =
-        job.settings(&Script::of_words("run.sh", "", vec![]), "/home/anna".as_ref(), SubmitMode::Batch);
+    let job =
+        JobDraft::read(&merge_options(&call, &text, variables).map_err(said)?).map_err(said)?;
+    let settings = job.settings(
+        &Script::of_words("run.sh", "", vec![]),
+        "/home/anna".as_ref(),
+        SubmitMode::Batch,
+    );
     Ok((
         settings.order.clone(),
         Submit::for_slurm(text.into(), &job.request, job.size.resources, None, settings),
@@ -28,7 +36,8 @@ fn the_command_line_counts_before_variables_and_those_before_the_script() {
     let script = "#SBATCH --job-name=a --comment=b --mem=1G -c2\n#SBATCH --account=c";
     let variables = [("SBATCH_COMMENT", "B"), ("SBATCH_ACCOUNT", "C"), ("SBATCH_TIMELIMIT", "10")];
     let (order, submit) = ordered("-A CC --mem-per-cpu 512M", script, &variables).unwrap();
-    let labels = [order.name.as_str(), order.comment.as_deref().unwrap(), order.account.as_deref().unwrap()];
+    let labels =
+        [order.name.as_str(), order.comment.as_deref().unwrap(), order.account.as_deref().unwrap()];
     assert_eq!(labels, ["a", "B", "CC"]);
     assert_eq!((order.cpus, order.mem_per_cpu_mib, order.mem_per_node_mib), (2, Some(512), None));
     assert_eq!(
@@ -60,13 +69,15 @@ fn a_job_on_several_hosts_has_its_cores_on_each() {
 #[test]
 fn output_goes_where_the_user_wants_it() {
     let settings = |line: &str| ordered(line, "", &[]).unwrap().1.batch.unwrap();
-    let made = settings("-a 0-3%2 -D out --error /dev/null --signal=B:SIGUSR2@90 --open-mode=Append");
+    let made =
+        settings("-a 0-3%2 -D out --error /dev/null --signal=B:SIGUSR2@90 --open-mode=Append");
     let stdout = Some("slurm-%A_%a.out".to_owned());
     let stderr = Some("/dev/null".to_owned());
     assert_eq!(made.output, Some(OutputTo { stdout, stderr, append: true }));
     assert_eq!(made.order.work_dir, "/home/anna/out");
     assert_eq!(made.warning.map(|warning| (warning.seconds, warning.shell_only)), Some((90, true)));
-    let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"].map(|line| settings(line).limits.len());
+    let limits = ["", "--propagate=NONE", "--propagate=stack,NOFILE"]
+        .map(|line| settings(line).limits.len());
     assert_eq!(limits, [10, 0, 2]);
     assert_eq!(
         made.order.array.as_deref().cloned(),

@@ -14,7 +14,9 @@ pub async fn show_partitions(wanted: Option<String>, form: Form) -> Result<Strin
     partitions.retain(|partition| wanted.as_ref().is_none_or(|wanted| *wanted == partition.pool));
 
     match wanted {
-        Some(name) if partitions.is_empty() => Err(End::Failed(format!("Partition {name} not found"))),
+        Some(name) if partitions.is_empty() => {
+            Err(End::Failed(format!("Partition {name} not found")))
+        }
         _ if form == Form::Json => {
             Ok(json::document("partitions", partitions.iter().map(json::nodes::partition)))
         }
@@ -40,7 +42,10 @@ fn of_partition(partition: &Partition) -> Vec<Vec<(&'static str, String)>> {
             ("QoS", "N/A".to_owned()),
         ],
         vec![
-            ("DefaultTime", partition.default_time_s.map_or_else(|| "NONE".to_owned(), times::long)),
+            (
+                "DefaultTime",
+                partition.default_time_s.map_or_else(|| "NONE".to_owned(), times::long),
+            ),
             ("Hidden", "NO".to_owned()),
         ],
         vec![
@@ -70,18 +75,26 @@ pub async fn show(wanted: Option<String>, form: Form) -> Result<String, End> {
             "nodes",
             hosts.iter().map(|(host, partitions)| json::nodes::node(host, partitions)),
         )),
-        _ => Ok(hosts.iter().map(|(host, partitions)| block(&of_node(host, partitions), form)).collect()),
+        _ => Ok(hosts
+            .iter()
+            .map(|(host, partitions)| block(&of_node(host, partitions), form))
+            .collect()),
     }
 }
 
-/// Has Slurm's fields in Slurm's order, also those without a value here, because monitors match a node with one pattern.
+/// Has Slurm's fields in Slurm's order, also those without a value here, because monitors match a
+/// node with one pattern.
 fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>> {
     let clock = Clock::of_environment();
     let fixed = |name, value: &str| (name, value.to_owned());
     let cores = |name| (name, host.cores.to_string());
 
     let mut lines = vec![
-        vec![("NodeName", host.host.clone()), fixed("Arch", std::env::consts::ARCH), cores("CoresPerSocket")],
+        vec![
+            ("NodeName", host.host.clone()),
+            fixed("Arch", std::env::consts::ARCH),
+            cores("CoresPerSocket"),
+        ],
         vec![
             ("CPUAlloc", host.taken_cores().to_string()),
             cores("CPUEfctv"),
@@ -124,7 +137,10 @@ fn of_node(host: &Host, partitions: &[&str]) -> Vec<Vec<(&'static str, String)>>
         vec![fixed("CurrentWatts", "0"), fixed("AveWatts", "0")],
     ];
     if let Some(outage) = &host.outage {
-        lines.push(vec![("Reason", format!("{} [root@{}]", outage.reason, clock.write(outage.since)))]);
+        lines.push(vec![(
+            "Reason",
+            format!("{} [root@{}]", outage.reason, clock.write(outage.since)),
+        )]);
     }
     lines
 }
@@ -137,22 +153,33 @@ pub async fn reboot(words: &[&str]) -> Result<String, End> {
         match word.split_once('=') {
             None if word.eq_ignore_ascii_case("asap") => drains = true,
             None => hosts.extend(expanded(word)?),
-            Some((name, text)) if name.eq_ignore_ascii_case("reason") => reason = Some(text.to_owned()),
+            Some((name, text)) if name.eq_ignore_ascii_case("reason") => {
+                reason = Some(text.to_owned())
+            }
             Some(_) if word.eq_ignore_ascii_case("nextstate=resume") => {}
             Some(_) => {
-                return Err(failed(format!("{word} is not supported; a node is resumed after its reboot")));
+                return Err(failed(format!(
+                    "{word} is not supported; a node is resumed after its reboot"
+                )));
             }
         }
     }
     if !drains || hosts.is_empty() {
-        return Err(failed("a reboot always drains its nodes first, so write `scontrol reboot ASAP NODES`"));
+        return Err(failed(
+            "a reboot always drains its nodes first, so write `scontrol reboot ASAP NODES`",
+        ));
     }
 
     let client = connect().await?;
     for host in hosts {
-        lote_client::members::reboot(&client, &ClientOptions::from_environment(), &host, reason.clone())
-            .await
-            .map_err(|error| failed(call::said(&error)))?;
+        lote_client::members::reboot(
+            &client,
+            &ClientOptions::from_environment(),
+            &host,
+            reason.clone(),
+        )
+        .await
+        .map_err(|error| failed(call::said(&error)))?;
     }
     Ok(String::new())
 }

@@ -9,7 +9,12 @@ use crate::times;
 
 pub const USUAL: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 
-pub fn table(steps: &[(&Row, Step)], call: &Call, pieces: &[Piece<Field>], style: &Style) -> String {
+pub fn table(
+    steps: &[(&Row, Step)],
+    call: &Call,
+    pieces: &[Piece<Field>],
+    style: &Style,
+) -> String {
     let mut text = String::new();
     if !call.has("noheader") {
         text += &(columns::line(pieces, |(name, header)| {

@@ -4,7 +4,8 @@ use crate::call::Command;
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
 
-pub const COMMAND: Command = Command { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
+pub const COMMAND: Command =
+    Command { name: "srun", options: OPTIONS, operands: "PROGRAM [ARGUMENT…]" };
 
 const OF_JOB: &str = "outside a job, as for `sbatch`";
 
@@ -38,9 +39,19 @@ const OPTIONS: &[OptionSpec] = &[
     works("exclude", 'x', Value, "hosts where it does not run"),
     works("exclusive", ' ', Maybe, "in a job as --exact, otherwise a machine to itself"),
     works("export", ' ', Value, "`ALL`, `NONE`, names and `NAME=VALUE`"),
-    works("external-launcher", ' ', Nothing, "for `mpirun`: the step shares all cores and GPUs of the job"),
+    works(
+        "external-launcher",
+        ' ',
+        Nothing,
+        "for `mpirun`: the step shares all cores and GPUs of the job",
+    ),
     ignored("extra-node-info", 'B', Value, "CPU topology is not considered"),
-    works("gpu-bind", ' ', Value, "`none`, `single:N` and `per_task:N`; other values have no effect"),
+    works(
+        "gpu-bind",
+        ' ',
+        Value,
+        "`none`, `single:N` and `per_task:N`; other values have no effect",
+    ),
     ignored("gpu-freq", ' ', Value, "the host decides"),
     works("gpus", 'G', Value, "GPUs, like `2` or `TYPE:2`, divided among the nodes"),
     works("gpus-per-node", ' ', Value, "GPUs on each host"),
@@ -70,7 +81,8 @@ const OPTIONS: &[OptionSpec] = &[
         "mpi",
         ' ',
         Value,
-        "the default and `pmi2` serve MPICH and Open MPI; `pmix` also fails without `libpmix`; `none` serves neither",
+        "the default and `pmi2` serve MPICH and Open MPI; `pmix` also fails without `libpmix`; \
+         `none` serves neither",
     ),
     works("multi-prog", ' ', Nothing, "the program is a file that has the command of each task"),
     ignored("network", ' ', Value, "the host decides"),
@@ -78,7 +90,12 @@ const OPTIONS: &[OptionSpec] = &[
     warns("no-kill", 'k', Maybe, "a job that loses a host starts again"),
     works("nodelist", 'w', Value, "hosts of the job; outside of one as for `sbatch`"),
     works("nodes", 'N', Value, "so many hosts of the job; outside of one as for `sbatch`"),
-    works("ntasks", 'n', Value, "how often the program runs; without it, as often as the job has tasks"),
+    works(
+        "ntasks",
+        'n',
+        Value,
+        "how often the program runs; without it, as often as the job has tasks",
+    ),
     ignored("ntasks-per-core", ' ', Value, "CPU topology is not considered"),
     works("ntasks-per-gpu", ' ', Value, "so many tasks share each GPU"),
     works("ntasks-per-node", ' ', Value, "tasks on each host"),
@@ -102,10 +119,16 @@ const OPTIONS: &[OptionSpec] = &[
         "propagate",
         ' ',
         Maybe,
-        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it, but `MEMLOCK` only if the job has lowered it",
+        "outside a job, as for `sbatch`; a step has the limits of the shell that starts it, but \
+         `MEMLOCK` only if the job has lowered it",
     ),
     works("pty", ' ', Maybe, "task 0 has the terminal, and the others have no input or output"),
-    works("qos", 'q', Value, "kept and shown; a pool's --preemptible-qos makes the job preemptible"),
+    works(
+        "qos",
+        'q',
+        Value,
+        "kept and shown; a pool's --preemptible-qos makes the job preemptible",
+    ),
     works("quiet", 'Q', Nothing, "nothing but errors"),
     works("relative", 'r', Value, "leaves out so many of the job's first nodes"),
     refused("reservation", ' ', Value, "there are no named reservations; use --partition"),
@@ -126,7 +149,12 @@ const OPTIONS: &[OptionSpec] = &[
     ignored("time-min", ' ', Value, "--time counts"),
     ignored("tmp", ' ', Value, "space for temporary files is not reserved"),
     refused("tres-per-task", ' ', Value, "--cpus-per-task and --gpus-per-task have the numbers"),
-    works("unbuffered", 'u', Nothing, "`srun` holds no output back; the program's own buffers stay"),
+    works(
+        "unbuffered",
+        'u',
+        Nothing,
+        "`srun` holds no output back; the program's own buffers stay",
+    ),
     works("usage", ' ', Nothing, "prints the help"),
     works("use-min-nodes", ' ', Nothing, "the job waits for the fewest machines that can hold it"),
     ignored("verbose", 'v', Nothing, "errors always state their cause"),

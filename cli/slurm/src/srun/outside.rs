@@ -1,4 +1,5 @@
-//! `srun` outside a job: submits a job for the step, prints the step's output, and exits with its code.
+//! `srun` outside a job: submits a job for the step, prints the step's output, and exits with its
+//! code.
 
 use super::{COMMAND, failed};
 use crate::call::{Call, End};
@@ -47,15 +48,25 @@ pub fn run(mut call: Call, request: &StepRequest) -> Result<ExitCode, End> {
         _ if request.wants_terminal && terminal_size().is_some() => Mode::Terminal,
         StreamTarget::None | StreamTarget::File(_) => Mode::Command(None),
         _ => Mode::Command(
-            take_input(call.has("input"), "srun", "--input=all sends it, and --input=none is silent")
-                .map_err(failed)?,
+            take_input(
+                call.has("input"),
+                "srun",
+                "--input=all sends it, and --input=none is silent",
+            )
+            .map_err(failed)?,
         ),
     };
-    Allocation { command: "srun", call: call.only(|name| !OF_STEPS.contains(&name)), script, mode }.run()
+    Allocation { command: "srun", call: call.only(|name| !OF_STEPS.contains(&name)), script, mode }
+        .run()
 }
 
-/// Reads the input that is meant for the step. The input is stored with the job, so it survives a lost coordinator and a requeue.
-pub fn take_input(is_asked_for: bool, command: &str, remedy: &str) -> anyhow::Result<Option<Vec<u8>>> {
+/// Reads the input that is meant for the step. The input is stored with the job, so it survives a
+/// lost coordinator and a requeue.
+pub fn take_input(
+    is_asked_for: bool,
+    command: &str,
+    remedy: &str,
+) -> anyhow::Result<Option<Vec<u8>>> {
     let why_not = match input::find() {
         _ if is_asked_for => return input::read().map(Some),
         Input::Own => return input::read().map(Some),
@@ -78,7 +89,8 @@ mod tests {
 
     #[test]
     fn all_names_are_options() {
-        let mut names = OF_STEPS.iter().chain(&OF_BOTH).chain(VARIABLES.iter().map(|(_, option)| option));
+        let mut names =
+            OF_STEPS.iter().chain(&OF_BOTH).chain(VARIABLES.iter().map(|(_, option)| option));
         assert_eq!(names.find(|name| !COMMAND.follows(name)), None);
     }
 }

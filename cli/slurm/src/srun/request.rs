@@ -50,9 +50,13 @@ pub fn patience(call: &Call) -> Result<Option<Duration>, String> {
 }
 
 /// Parses the step's options. `variable` reads the environment of `srun`.
-pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result<StepRequest, String> {
+pub fn read(
+    mut call: Call,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<StepRequest, String> {
     if call.operands.iter().any(|word| word == ":") {
-        return Err("heterogeneous jobs are not supported: start a step for each part, or use --multi-prog"
+        return Err("heterogeneous jobs are not supported: start a step for each part, or use \
+                    --multi-prog"
             .to_owned());
     }
     if call.operands.is_empty() {
@@ -70,9 +74,9 @@ pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result
         if let StreamTarget::One(_) = output { StreamTarget::All } else { output.clone() }
     });
 
-    let limit = call
-        .get("time")
-        .map(|text| slurm_seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}")));
+    let limit = call.get("time").map(|text| {
+        slurm_seconds(text).ok_or_else(|| format!("Invalid --time specification: {text}"))
+    });
     let in_ms = |seconds: Option<u64>| {
         seconds.filter(|seconds| *seconds > 0).map(|seconds| seconds.saturating_mul(1_000))
     };
@@ -81,7 +85,9 @@ pub fn read(mut call: Call, variable: impl Fn(&str) -> Option<String>) -> Result
         is_multi_prog: call.has("multi-prog"),
         name: call.get("job-name").map(str::to_owned),
         demand: demand(&call, &variable)?,
-        is_exact: ["exact", "exclusive", "cpus-per-task", "cpus-per-gpu"].iter().any(|name| call.has(name)),
+        is_exact: ["exact", "exclusive", "cpus-per-task", "cpus-per-gpu"]
+            .iter()
+            .any(|name| call.has(name)),
         patience: patience(&call)?,
         rules: EndingRules {
             ends_on_failure: call.get("kill-on-bad-exit").is_some_and(|value| value != "0"),
@@ -135,7 +141,9 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Step
         binding: None,
         distribution: call.get("distribution").unwrap_or_default().parse()?,
         // A nested step runs on the cores of the step that started it.
-        overlaps: call.has("overlap") || call.has("external-launcher") || variable("SLURM_STEP_ID").is_some(),
+        overlaps: call.has("overlap")
+            || call.has("external-launcher")
+            || variable("SLURM_STEP_ID").is_some(),
         overcommits: call.has("overcommit"),
     };
     let binding = call.get("gpu-bind").unwrap_or_default().trim_start_matches("verbose,");
@@ -153,7 +161,9 @@ fn demand(call: &Call, variable: impl Fn(&str) -> Option<String>) -> Result<Step
 /// Parses the step's GPU request. The GPU type always comes from the job.
 fn gpus_of(call: &Call) -> Result<GpuDemand, String> {
     let mut given = GPU_OPTIONS[..4].iter().filter_map(|name| Some((*name, call.get(name)?)));
-    let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else { return Ok(GpuDemand::Shared) };
+    let Some((name, text)) = given.find(|(_, text)| !text.is_empty()) else {
+        return Ok(GpuDemand::Shared);
+    };
     let amount = match name {
         "gres" if text.eq_ignore_ascii_case("none") => Some("0"),
         "gres" => text.strip_prefix("gpu"),
@@ -185,7 +195,10 @@ mod tests {
     fn errors_go_where_the_output_goes() {
         let file = StreamTarget::File("P/%t.out".to_owned());
         assert_eq!(read("--output P/%t.out x").unwrap().outputs, [file.clone(), file]);
-        assert_eq!(read("--output 1 x").unwrap().outputs, [StreamTarget::One(1), StreamTarget::All]);
+        assert_eq!(
+            read("--output 1 x").unwrap().outputs,
+            [StreamTarget::One(1), StreamTarget::All]
+        );
     }
 
     #[test]
@@ -228,13 +241,18 @@ mod tests {
         ] {
             let shape = shape(words).unwrap();
             let claims = shape.place(&nodes(), &[]).unwrap();
-            let found: String =
-                shape.parts.iter().map(|part| (claims[*part as usize].node + 1).to_string()).collect();
+            let found: String = shape
+                .parts
+                .iter()
+                .map(|part| (claims[*part as usize].node + 1).to_string())
+                .collect();
             assert_eq!(found, expected, "{words}");
         }
-        for (words, why) in
-            [("-N4", "more than the job has"), ("-w n9", "n9 is not of this job"), ("--gres=gpu:3", "3 GPUs")]
-        {
+        for (words, why) in [
+            ("-N4", "more than the job has"),
+            ("-w n9", "n9 is not of this job"),
+            ("--gres=gpu:3", "3 GPUs"),
+        ] {
             assert!(shape(words).unwrap_err().contains(why), "{words}");
         }
     }

@@ -1,4 +1,5 @@
-//! Fills in the job form (`NewJob`) from the stored specs of a job, so that a user can submit a copy. Not every job can be copied.
+//! Fills in the job form (`NewJob`) from the stored specs of a job, so that a user can submit a
+//! copy. Not every job can be copied.
 
 use super::new_job::{CopiedProcess, Many, NewJob};
 use crate::PageRequest;
@@ -32,12 +33,16 @@ impl NotCopyable {
     pub fn text(self) -> &'static str {
         match self {
             NotCopyable::HasMore => {
-                "The console cannot copy this job: it has files from elsewhere, dependencies or other settings."
+                "The console cannot copy this job: it has files from elsewhere, dependencies or \
+                 other settings."
             }
             NotCopyable::Differ => {
-                "The console cannot copy this job: its form fills in only `{}`, and these tasks differ in other ways."
+                "The console cannot copy this job: its form fills in only `{}`, and these tasks \
+                 differ in other ways."
             }
-            NotCopyable::TooMany => "The console cannot copy this job: it has too many different tasks.",
+            NotCopyable::TooMany => {
+                "The console cannot copy this job: it has too many different tasks."
+            }
         }
     }
 }
@@ -53,14 +58,17 @@ struct Original {
     constraints: TaskConstraints,
 }
 
-/// Returns the form values for a copy of job `id`. The copy's id is left empty, because the existing job already uses it.
+/// Returns the form values for a copy of job `id`. The copy's id is left empty, because the
+/// existing job already uses it.
 pub fn copy_of(ask: &PageRequest, id: &JobId) -> Result<Result<NewJob, NotCopyable>, Error> {
-    // Check the right here: the code below reads the command directly from the state, without a route's access check.
+    // Check the right here: the code below reads the command directly from the state, without a
+    // route's access check.
     ask.check(Right::Read, id.as_str())?;
 
     let engine = &ask.console.api.engine;
     let account = ask.visitor.caller.account;
-    let found = engine.read(|cluster| cluster.job_by_id(account, id).map(|job| Original::of(cluster, job)));
+    let found =
+        engine.read(|cluster| cluster.job_by_id(account, id).map(|job| Original::of(cluster, job)));
     let original = match found.ok_or(Code::JobNotFound)? {
         Ok(original) => original,
         Err(why) => return Ok(Err(why)),
@@ -106,7 +114,8 @@ impl Original {
         }
 
         let (many, line) = self.array.or_else(|| many(tasks)).ok_or(NotCopyable::Differ)?;
-        let variables = job.environment.iter().chain(&first.environment).filter(|one| !is_per_task(one));
+        let variables =
+            job.environment.iter().chain(&first.environment).filter(|one| !is_per_task(one));
         Ok(NewJob {
             id: String::new(),
             pool: job.pool.to_string(),
@@ -154,10 +163,14 @@ fn form_holds_job(job: &JobSpec) -> bool {
 }
 
 fn form_holds_task(task: &TaskSpec) -> bool {
-    // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its job's variables.
-    let has_default_user =
-        matches!(task.user_identity, UserIdentity::AutoUser { elevation: ElevationLevel::NonAdmin, .. });
-    let is_plain = task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task));
+    // A browser cannot prove a Unix user's identity. A task that may run as a person also holds its
+    // job's variables.
+    let has_default_user = matches!(
+        task.user_identity,
+        UserIdentity::AutoUser { elevation: ElevationLevel::NonAdmin, .. }
+    );
+    let is_plain =
+        task.is_person_optional || (has_default_user && task.environment.iter().all(is_per_task));
 
     is_plain
         && task.packages.is_empty()
@@ -228,26 +241,33 @@ fn many(tasks: &[TaskSpec]) -> Option<(Many, String)> {
 
     let common = template(&lines, kind == INDEX)?;
     let values = lines.into_iter().map(|(value, _)| value);
-    let many = if kind == INDEX { Many::Numbers(ranges(values)) } else { Many::Lines(values.collect()) };
+    let many =
+        if kind == INDEX { Many::Numbers(ranges(values)) } else { Many::Lines(values.collect()) };
     Some((many, common))
 }
 
-/// Finds a command line template that yields each task's command line when `{}` is replaced by the task's value. If `is_plain` is set, `{}`
-/// is the only placeholder.
+/// Finds a command line template that yields each task's command line when `{}` is replaced by the
+/// task's value. If `is_plain` is set, `{}` is the only placeholder.
 fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
     let split = |(_, line): &(String, String)| shell::split(line);
     let all = tasks.iter().map(split).collect::<Option<Vec<Vec<String>>>>()?;
-    // Derive the template from the task with the longest value, which is the least likely to match unrelated text.
+    // Derive the template from the task with the longest value, which is the least likely to match
+    // unrelated text.
     let longest = (0..tasks.len()).max_by_key(|at| tasks[*at].0.len())?;
-    let differs = |at: usize| all.len() == 1 || all.iter().any(|words| words.get(at) != all[0].get(at));
+    let differs =
+        |at: usize| all.len() == 1 || all.iter().any(|words| words.get(at) != all[0].get(at));
     let words = all[longest].iter().enumerate();
     let command: Vec<String> = words
-        .map(|(at, word)| if differs(at) { word.replace(&tasks[longest].0, "{}") } else { word.clone() })
+        .map(
+            |(at, word)| {
+                if differs(at) { word.replace(&tasks[longest].0, "{}") } else { word.clone() }
+            },
+        )
         .collect();
     let entries = tasks.iter().map(|(value, _)| vec![value.clone()]).collect();
     let list = List { command, entries, is_plain };
-    let is_same =
-        all.len() == list.count() && list.entries().zip(&all).all(|(entry, words)| entry.command == *words);
+    let is_same = all.len() == list.count()
+        && list.entries().zip(&all).all(|(entry, words)| entry.command == *words);
     is_same.then(|| shell::join(&list.command))
 }
 
@@ -255,14 +275,16 @@ fn template(tasks: &[(String, String)], is_plain: bool) -> Option<String> {
 fn ranges(numbers: impl Iterator<Item = String>) -> String {
     let mut found: Vec<(String, String)> = Vec::new();
     for number in numbers {
-        let follows = |last: &str| last.parse::<u64>().ok().map(|last| last + 1) == number.parse().ok();
+        let follows =
+            |last: &str| last.parse::<u64>().ok().map(|last| last + 1) == number.parse().ok();
         match found.last_mut() {
             Some((_, last)) if follows(last) => *last = number,
             _ => found.push((number.clone(), number)),
         }
     }
-    let texts =
-        found.into_iter().map(|(first, last)| if first == last { first } else { format!("{first}-{last}") });
+    let texts = found
+        .into_iter()
+        .map(|(first, last)| if first == last { first } else { format!("{first}-{last}") });
     texts.collect::<Vec<_>>().join(",")
 }
 
@@ -317,7 +339,8 @@ mod tests {
             copied: Some(CopiedProcess { job: JobId::new("j").unwrap(), process }),
             ..form("x 1 {}", Many::Numbers("3-4,10-11".to_owned()))
         };
-        let options = "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b' -- x 1 {}";
+        let options =
+            "--priority 7 --retries 2 --time-limit 1m30s --cwd /data --env 'TEAM=a b' -- x 1 {}";
         assert!(numbered.command().ends_with(options), "{}", numbered.command());
 
         let listed = NewJob {
@@ -331,10 +354,19 @@ mod tests {
 
     #[test]
     fn tasks_that_the_form_cannot_describe_are_not_copied() {
-        let form = NewJob { inputs: vec!["c".to_owned()], ..form("x {}", Many::Numbers("1-2".to_owned())) };
-        assert_eq!(copied(&form, |task| task.command_line = "y".to_owned()), Err(NotCopyable::Differ));
+        let form = NewJob {
+            inputs: vec!["c".to_owned()],
+            ..form("x {}", Many::Numbers("1-2".to_owned()))
+        };
+        assert_eq!(
+            copied(&form, |task| task.command_line = "y".to_owned()),
+            Err(NotCopyable::Differ)
+        );
         assert_eq!(copied(&form, |task| task.environment.clear()), Err(NotCopyable::Differ));
         assert_eq!(copied(&form, |task| task.resource_files.clear()), Err(NotCopyable::Differ));
-        assert_eq!(copied(&form, |task| task.resource_files[0].file_mode = 0), Err(NotCopyable::HasMore));
+        assert_eq!(
+            copied(&form, |task| task.resource_files[0].file_mode = 0),
+            Err(NotCopyable::HasMore)
+        );
     }
 }

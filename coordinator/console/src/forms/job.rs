@@ -47,7 +47,8 @@ fn original(ask: &PageRequest, typed: &mut Typed, id: &JobId) -> Option<NewJob> 
 /// Fills the form's fields from a job.
 fn fill(typed: &mut Typed, job: &NewJob) {
     let Demand { resources, limits, .. } = &job.request;
-    let optional = |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
+    let optional =
+        |number: i64, usual: i64| if number == usual { String::new() } else { number.to_string() };
     typed.set("pool", &job.pool);
     if let Some(copied) = &job.copied {
         typed.set("starts_like", &copied.job);
@@ -74,11 +75,15 @@ fn fill(typed: &mut Typed, job: &NewJob) {
     typed.set("retries", optional(job.retries.into(), 0));
     typed.set("priority", optional(job.priority.into(), 0));
     typed.set("max_parallel", job.max_parallel.map_or_else(String::new, |most| most.to_string()));
-    typed.set("time_limit", job.limit_s.map_or_else(String::new, |seconds| Seconds(seconds).to_string()));
+    typed.set(
+        "time_limit",
+        job.limit_s.map_or_else(String::new, |seconds| Seconds(seconds).to_string()),
+    );
     typed.set("inputs", job.inputs.join(", "));
     typed.set("store", job.stores.0.join(", "));
     typed.set("store_in", &job.stores.1);
-    let pairs: Vec<String> = job.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let pairs: Vec<String> =
+        job.variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     typed.set("variables", pairs.join("\n"));
 }
 
@@ -99,9 +104,11 @@ pub fn read(typed: &mut Typed) -> NewJob {
         }
         "lines" => {
             typed.needed("lines", "Write a line for each task");
-            // Without a `{}` placeholder, a program gets the line as its last argument, but a shell script would never see the line.
+            // Without a `{}` placeholder, a program gets the line as its last argument, but a shell
+            // script would never see the line.
             let command = typed.get("command");
-            if shell::needs_shell(command) && !script::has_mark(command) && !command.contains(ENTRY) {
+            if shell::needs_shell(command) && !script::has_mark(command) && !command.contains(ENTRY)
+            {
                 typed.refuse("command", "write {} where the line belongs");
             }
             let lines = typed.get("lines").lines().map(str::trim).filter(|line| !line.is_empty());
@@ -111,10 +118,12 @@ pub fn read(typed: &mut Typed) -> NewJob {
     };
     let inputs = typed.get("inputs").split(',').map(str::trim).filter(|input| !input.is_empty());
     job.inputs = inputs.map(str::to_owned).collect();
-    let patterns = typed.get("store").split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
+    let patterns =
+        typed.get("store").split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
     job.stores = (patterns.map(str::to_owned).collect(), typed.get("store_in").to_owned());
-    job.max_parallel =
-        u32::try_from(typed.number("max_parallel", (1, i32::MAX.into()), 0)).ok().filter(|most| *most > 0);
+    job.max_parallel = u32::try_from(typed.number("max_parallel", (1, i32::MAX.into()), 0))
+        .ok()
+        .filter(|most| *most > 0);
     job
 }
 
@@ -180,11 +189,13 @@ fn containers(ask: &PageRequest) -> Vec<String> {
         let page = cluster.blobs().list_containers(account, "", "", CONTAINERS_SHOWN);
         page.items.iter().map(|one| one.name.to_string()).collect()
     });
-    let is_own = |name: &String| !name.starts_with(FILES_PREFIX) && ask.has_container(Right::Read, name);
+    let is_own =
+        |name: &String| !name.starts_with(FILES_PREFIX) && ask.has_container(Right::Read, name);
     names.into_iter().filter(is_own).collect()
 }
 
-/// Adds what the form only names: a copied process, and a container's files. Prevents the shell from running lines as commands.
+/// Adds what the form only names: a copied process, and a container's files. Prevents the shell
+/// from running lines as commands.
 pub fn expand(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     match JobId::new(typed.get("starts_like")) {
         Ok(id) => job.copied = original(ask, typed, &id).and_then(|original| original.copied),
@@ -210,7 +221,10 @@ fn list_files(ask: &PageRequest, typed: &mut Typed, job: &mut NewJob) {
     let (container, prefix) = from.split_once('/').unwrap_or((&from, ""));
     let files = stored(ask, container, prefix, None);
     if files.is_empty() {
-        typed.refuse("from", format!("there are no files in `{from}`, or they belong to another person"));
+        typed.refuse(
+            "from",
+            format!("there are no files in `{from}`, or they belong to another person"),
+        );
     }
     job.many = Many::Lines(files.into_iter().map(|(name, _)| name).collect());
     job.inputs.push(format!("{container}/{{}}"));
@@ -233,8 +247,15 @@ pub fn first_fields(ask: &PageRequest, typed: &Typed) -> Markup {
 
 /// Whether the initially collapsed part of the form has input or an error.
 pub fn has_more(typed: &Typed, own: &[&str]) -> bool {
-    let names =
-        own.iter().chain(&["gpus", "needs", "slots", "retries", "time_limit", "priority", "variables"]);
+    let names = own.iter().chain(&[
+        "gpus",
+        "needs",
+        "slots",
+        "retries",
+        "time_limit",
+        "priority",
+        "variables",
+    ]);
     names.into_iter().any(|name| !typed.get(name).is_empty() || typed.why(name).is_some())
 }
 
@@ -325,7 +346,9 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     };
     let stores = if typed.is_good() { stores(ask, typed, &job).await } else { None };
     let new = match job.submission(&id, stores) {
-        Ok(new) if typed.is_good() => Submission { key: uuid::Uuid::new_v4().simple().to_string(), ..new },
+        Ok(new) if typed.is_good() => {
+            Submission { key: uuid::Uuid::new_v4().simple().to_string(), ..new }
+        }
         Ok(_) => return Ok(None),
         Err(why) => {
             if typed.is_good() {

@@ -1,4 +1,5 @@
-//! The description of a new job, as entered in a form or passed to `lote job submit`. This module does no I/O.
+//! The description of a new job, as entered in a form or passed to `lote job submit`. This module
+//! does no I/O.
 
 use lote_api::submission::{Store, Submission, Tasks};
 use lote_coordinator::api::blob::reserved::RESULTS;
@@ -41,12 +42,14 @@ pub struct NewJob {
     pub variables: Vec<(String, String)>,
     /// The input files, as `CONTAINER` or `CONTAINER/PREFIX`.
     pub inputs: Vec<String>,
-    /// The patterns of the output files to store, and the target container. An empty container name means the user's default.
+    /// The patterns of the output files to store, and the target container. An empty container name
+    /// means the user's default.
     pub stores: (Vec<String>, String),
     pub copied: Option<CopiedProcess>,
 }
 
-/// The folder, script and input that a copy takes from its original job. The form has no fields for them.
+/// The folder, script and input that a copy takes from its original job. The form has no fields for
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiedProcess {
     pub job: JobId,
@@ -71,7 +74,9 @@ impl NewJob {
             ("--time-limit", self.limit_s.map(|seconds| Seconds(seconds).to_string())),
             ("--cwd", self.copied.as_ref().and_then(|copied| copied.process.folder.clone())),
         ];
-        options.extend(self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))));
+        options.extend(
+            self.variables.iter().map(|(name, value)| ("--env", Some(format!("{name}={value}")))),
+        );
         options.extend(self.inputs.iter().map(|input| ("--input", Some(input.clone()))));
         let given = options.into_iter().filter_map(|(name, value)| Some([name.to_owned(), value?]));
         given.flatten().collect()
@@ -83,7 +88,8 @@ impl NewJob {
             && (process.start.file().is_some() || process.has_tree || !process.functions.is_empty())
         {
             return format!(
-                "# No option names the script or the files of `{job}`; `lote job retry --tasks` runs its tasks again."
+                "# No option names the script or the files of `{job}`; `lote job retry --tasks` \
+                 runs its tasks again."
             );
         }
 
@@ -117,15 +123,18 @@ impl NewJob {
         shell::pasted(&words)
     }
 
-    /// Builds the submission of this job under `id`. Returns an error message if the task numbers are invalid.
+    /// Builds the submission of this job under `id`. Returns an error message if the task numbers
+    /// are invalid.
     pub fn submission(&self, id: &str, store: Option<Store>) -> Result<Submission, String> {
         let tasks = match &self.many {
             Many::One => Tasks::One,
             Many::Numbers(text) => {
                 let numbers: Numbers = text.parse()?;
-                if (numbers.ranges().len() > 1 || numbers.width() > 0) && numbers.count() > FEW_MAX {
+                if (numbers.ranges().len() > 1 || numbers.width() > 0) && numbers.count() > FEW_MAX
+                {
                     return Err(format!(
-                        "these are more than {FEW_MAX} tasks; write them as one range, e.g. 1-200000"
+                        "these are more than {FEW_MAX} tasks; write them as one range, e.g. \
+                         1-200000"
                     ));
                 }
                 Tasks::Numbers { ranges: numbers.ranges().to_vec(), width: numbers.width() }
@@ -143,7 +152,9 @@ impl NewJob {
             command: self.words.clone(),
             tasks,
             process: self.copied.as_ref().map(|copied| copied.process.clone()).unwrap_or_default(),
-            environment: variables.map(|(name, value)| EnvironmentSetting { name, value }).collect(),
+            environment: variables
+                .map(|(name, value)| EnvironmentSetting { name, value })
+                .collect(),
             sent: self.inputs.iter().find(|input| input.starts_with(FILES_PREFIX)).cloned(),
             inputs: self.inputs.clone(),
             store,

@@ -53,7 +53,12 @@ pub fn command(typed: &mut Typed) -> String {
         typed.needed("nodes", "How many?");
         let nodes = typed.number("nodes", NODES, 0);
         let cores = typed.number("cores", CORES, 1);
-        words.extend(["--nodes".to_owned(), nodes.to_string(), "--cores".to_owned(), cores.to_string()]);
+        words.extend([
+            "--nodes".to_owned(),
+            nodes.to_string(),
+            "--cores".to_owned(),
+            cores.to_string(),
+        ]);
     } else {
         words.push("--machines".to_owned());
     }
@@ -76,7 +81,10 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
     let id = typed.get("id").to_owned();
     let mut pool = azure_pool::pool_of_machines(&id);
     if typed.get("of") == "nodes" {
-        azure_pool::set_cores(&mut pool, u32::try_from(typed.number("cores", CORES, 1)).unwrap_or(1));
+        azure_pool::set_cores(
+            &mut pool,
+            u32::try_from(typed.number("cores", CORES, 1)).unwrap_or(1),
+        );
         pool["targetDedicatedNodes"] = json!(typed.number("nodes", NODES, 0));
         pool["metadata"] = json!([{ "name": GIVES_WAY, "value": "true" }]);
     }

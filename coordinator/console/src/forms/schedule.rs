@@ -13,8 +13,12 @@ use lote_shared::typed::{moment, shell};
 use maud::{Markup, html};
 
 /// The fields for times, each with its option of `lote schedule create`.
-const TIME_OPTIONS: [(&str, &str); 4] =
-    [("every", "--every"), ("window", "--window"), ("start_after", "--start-after"), ("end", "--end")];
+const TIME_OPTIONS: [(&str, &str); 4] = [
+    ("every", "--every"),
+    ("window", "--window"),
+    ("start_after", "--start-after"),
+    ("end", "--end"),
+];
 
 pub fn fields(ask: &PageRequest, typed: &Typed) -> Markup {
     let field = |name, label, hint| Field { name, label, hint, ..Field::default() }.shown(typed);
@@ -81,7 +85,8 @@ pub async fn make(ask: &PageRequest, typed: &mut Typed) -> Result<Option<String>
         return Ok(None);
     }
 
-    // `submission` cannot fail here: it only rejects invalid task numbers, and a schedule's job has a single task.
+    // `submission` cannot fail here: it only rejects invalid task numbers, and a schedule's job has
+    // a single task.
     let job = Submission {
         key: uuid::Uuid::new_v4().simple().to_string(),
         ..job.submission("", None).unwrap_or_default()

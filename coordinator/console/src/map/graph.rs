@@ -1,4 +1,5 @@
-//! Shows a job's dependencies as a drawing and a table. Tasks whose names differ only in digits are one step.
+//! Shows a job's dependencies as a drawing and a table. Tasks whose names differ only in digits are
+//! one step.
 
 use super::super::Console;
 use super::super::words::{Kind, count};
@@ -9,7 +10,8 @@ use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Maximum number of tasks that are drawn individually. In larger jobs, tasks with similar names share one box (`Step`).
+/// Maximum number of tasks that are drawn individually. In larger jobs, tasks with similar names
+/// share one box (`Step`).
 const SINGLE: usize = 100;
 /// Maximum number of boxes in the graph. With more, the graph is unreadable and browsers slow down.
 const STEPS_MAX: usize = 300;
@@ -43,8 +45,10 @@ fn on(ties: &TaskTies, single: bool) -> BTreeSet<String> {
     let ids = ties.depends_on.ids.iter().map(|id| name(id, single));
     let more = if single { SINGLE as i32 } else { 0 };
     let numbers = ties.depends_on.ranges.iter();
-    let numbers = numbers.flat_map(|range| range.start..=range.end.min(range.start.saturating_add(more)));
-    let numbers = numbers.filter_map(|number| Some(name(&TaskId::new(&number.to_string()).ok()?, single)));
+    let numbers =
+        numbers.flat_map(|range| range.start..=range.end.min(range.start.saturating_add(more)));
+    let numbers =
+        numbers.filter_map(|number| Some(name(&TaskId::new(&number.to_string()).ok()?, single)));
     ids.chain(numbers).collect()
 }
 
@@ -88,7 +92,8 @@ async fn steps(console: &Console, job: JobKey) -> Option<BTreeMap<String, Step>>
     Some(steps)
 }
 
-/// Assigns each step a column and a row, to the right of all its dependencies. A cycle is broken at its first name.
+/// Assigns each step a column and a row, to the right of all its dependencies. A cycle is broken at
+/// its first name.
 fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
     let numbers: BTreeMap<&str, usize> =
         steps.keys().enumerate().map(|(at, name)| (name.as_str(), at)).collect();
@@ -96,7 +101,8 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
     let mut waits = vec![0_usize; steps.len()];
     let mut next = vec![Vec::new(); steps.len()];
     for (at, step) in steps.values().enumerate() {
-        for before in step.on.iter().filter_map(|on| numbers.get(on.as_str())).filter(|before| **before != at)
+        for before in
+            step.on.iter().filter_map(|on| numbers.get(on.as_str())).filter(|before| **before != at)
         {
             waits[at] += 1;
             next[*before].push(at);
@@ -121,7 +127,8 @@ fn places(steps: &BTreeMap<String, Step>) -> BTreeMap<&str, (usize, usize)> {
                 }
             }
         }
-        // If no step is ready, the remaining steps are blocked by a cycle. Break the cycle at the first unplaced step.
+        // If no step is ready, the remaining steps are blocked by a cycle. Break the cycle at the
+        // first unplaced step.
         let Some(first) = all.find(|at| !is_placed[*at]) else { break };
         ready.push_back(first);
     }
@@ -151,7 +158,8 @@ fn shown(steps: &BTreeMap<String, Step>) -> Markup {
     let columns = places.values().map(|(column, _)| column + 1).max().unwrap_or(1);
     let rows = places.values().map(|(_, row)| row + 1).max().unwrap_or(1);
     let width = (1000 / columns).max(WIDTH);
-    let place = |name: &str| places.get(name).map(|(column, row)| (column * width + 4, row * ROW + 4));
+    let place =
+        |name: &str| places.get(name).map(|(column, row)| (column * width + 4, row * ROW + 4));
     let box_width = (width - 40).min(200);
     let lines = steps.iter().flat_map(|(name, step)| step.on.iter().map(move |on| (on, name)));
     let line = |((x1, y1), (x2, y2)): ((usize, usize), (usize, usize))| {
@@ -199,17 +207,23 @@ mod tests {
     use super::*;
 
     fn steps(all: &[(&str, &[&str])]) -> BTreeMap<String, Step> {
-        let step =
-            |on: &[&str]| Step { on: on.iter().map(|on| (*on).to_owned()).collect(), ..Step::default() };
+        let step = |on: &[&str]| Step {
+            on: on.iter().map(|on| (*on).to_owned()).collect(),
+            ..Step::default()
+        };
         all.iter().map(|(name, on)| ((*name).to_owned(), step(on))).collect()
     }
 
     #[test]
     fn steps_stand_behind_what_they_wait_for() {
-        let some =
-            steps(&[("fetch", &[]), ("merge", &["work", "fetch", "gone"]), ("work", &["fetch", "work"])]);
+        let some = steps(&[
+            ("fetch", &[]),
+            ("merge", &["work", "fetch", "gone"]),
+            ("work", &["fetch", "work"]),
+        ]);
         assert_eq!(places(&some).into_values().collect::<Vec<_>>(), [(0, 0), (2, 0), (1, 0)]);
-        let circle = steps(&[("a", &["c"]), ("b", &["a"]), ("c", &["b"]), ("d", &["c"]), ("e", &[])]);
+        let circle =
+            steps(&[("a", &["c"]), ("b", &["a"]), ("c", &["b"]), ("d", &["c"]), ("e", &[])]);
         assert_eq!(
             places(&circle).into_values().collect::<Vec<_>>(),
             [(0, 0), (1, 0), (2, 0), (3, 0), (0, 1)]

@@ -1,5 +1,6 @@
-//! Encodes the data of a job's task grid: a line of states and a line of ids, both in creation order. Repeated states and consecutive ids
-//! are run-length encoded, so a million tasks take a few kilobytes.
+//! Encodes the data of a job's task grid: a line of states and a line of ids, both in creation
+//! order. Repeated states and consecutive ids are run-length encoded, so a million tasks take a few
+//! kilobytes.
 
 use super::super::Console;
 use super::super::words::Kind;
@@ -8,7 +9,8 @@ use lote_coordinator::state::{Cluster, TaskRecord};
 use lote_shared::model::{JobKey, TaskId};
 use std::fmt::Write;
 
-/// Maximum number of id ranges that are sent. The grid identifies later tasks only by their position.
+/// Maximum number of id ranges that are sent. The grid identifies later tasks only by their
+/// position.
 const IDS_MAX: usize = 5_000;
 
 /// Returns the letter of a failure group. Only the first 26 groups have one.
@@ -17,15 +19,18 @@ pub fn letter(group: u32) -> Option<char> {
     (place < 26).then(|| char::from(b'A' + place))
 }
 
-/// Encodes a task as one letter: `d`, `r`, `w`, `c` or `f` for its state, or the letter of its failure group.
+/// Encodes a task as one letter: `d`, `r`, `w`, `c` or `f` for its state, or the letter of its
+/// failure group.
 fn look(cluster: &Cluster, job: JobKey, task: &TaskRecord) -> char {
     let task = cluster.latest_of(job, task);
     let kind = Kind::of(task);
-    let reason = (kind == Kind::Failed).then(|| letter(cluster.failure_group_in(job, task)?)).flatten();
+    let reason =
+        (kind == Kind::Failed).then(|| letter(cluster.failure_group_in(job, task)?)).flatten();
     reason.or_else(|| kind.name().chars().next()).unwrap_or('w')
 }
 
-/// Run-length encoded states. In `d2Aw3`, two tasks are done, one is in failure group A, and three wait.
+/// Run-length encoded states. In `d2Aw3`, two tasks are done, one is in failure group A, and three
+/// wait.
 #[derive(Default)]
 struct Looks {
     text: String,
@@ -156,8 +161,14 @@ mod tests {
             ids.write();
             ids.text
         };
-        assert_eq!(written(&["7", "8", "9", "10", "a", "f-09", "f-10", "f-010"]), "7*4,a,f-09*2,f-010");
-        assert_eq!(written(&["9", "010", "99999999999999999999999", "x"]), "9,010,99999999999999999999999,x");
+        assert_eq!(
+            written(&["7", "8", "9", "10", "a", "f-09", "f-10", "f-010"]),
+            "7*4,a,f-09*2,f-010"
+        );
+        assert_eq!(
+            written(&["9", "010", "99999999999999999999999", "x"]),
+            "9,010,99999999999999999999999,x"
+        );
         let many: Vec<String> = (0..IDS_MAX + 9).map(|id| format!("{}", id * 2)).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         assert!(written(&many).ends_with(&format!(",{}", (IDS_MAX - 1) * 2)));

@@ -1,4 +1,5 @@
-//! Draws all tasks of a job as one strip. Each segment covers some consecutive tasks, and has the colour of their most important state.
+//! Draws all tasks of a job as one strip. Each segment covers some consecutive tasks, and has the
+//! colour of their most important state.
 
 use super::super::Console;
 use super::super::words::{Kind, Sense, said};
@@ -23,7 +24,8 @@ const EVERY: Duration = Duration::from_secs(10);
 const WITHIN: Duration = Duration::from_millis(50);
 const KEPT_MAX: usize = 10_000;
 
-/// Task states from least to most important. A segment with several tasks gets the colour of their most important state.
+/// Task states from least to most important. A segment with several tasks gets the colour of their
+/// most important state.
 const ORDER: [Kind; 5] = [Kind::Done, Kind::Waiting, Kind::Cancelled, Kind::Running, Kind::Failed];
 
 /// A strip without its text description.
@@ -109,8 +111,10 @@ impl Strips {
 /// Redraws the outdated strips of these jobs, small jobs first.
 pub async fn prepare(console: &Console, jobs: &[JobKey]) {
     let mut due: Vec<(usize, JobKey)> = console.api.engine.read(|cluster| {
-        let jobs = jobs.iter().filter_map(|job| cluster.job(*job)).map(|job| cluster.with_retries(job));
-        let due = jobs.filter(|job| console.strips.is_due(job.key, job.counts, job.ended.is_some()));
+        let jobs =
+            jobs.iter().filter_map(|job| cluster.job(*job)).map(|job| cluster.with_retries(job));
+        let due =
+            jobs.filter(|job| console.strips.is_due(job.key, job.counts, job.ended.is_some()));
         due.map(|job| (cluster.task_count(job.key), job.key)).collect()
     });
     if due.is_empty() {
@@ -174,7 +178,10 @@ mod tests {
     #[test]
     fn a_few_tasks_are_drawn_apart() {
         let drawn = drawn(3, |task| if task == 1 { Kind::Running } else { Kind::Done });
-        assert_eq!((drawn.width, &drawn.paths[0][..], &drawn.paths[3][..]), (23, "M0 7h8M16 7h8", "M8 7h8"));
+        assert_eq!(
+            (drawn.width, &drawn.paths[0][..], &drawn.paths[3][..]),
+            (23, "M0 7h8M16 7h8", "M8 7h8")
+        );
     }
 
     #[test]

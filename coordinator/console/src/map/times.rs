@@ -43,7 +43,9 @@ async fn latest(console: &Console, job: JobKey) -> (Vec<Run>, usize) {
     let mut latest = Vec::new();
     let mut all = 0;
     let mut walk = Walk::of(console, job);
-    while let Some(part) = walk.next(console, |cluster, task| Run::of(cluster.latest_of(job, task))).await {
+    while let Some(part) =
+        walk.next(console, |cluster, task| Run::of(cluster.latest_of(job, task))).await
+    {
         let before = latest.len();
         latest.extend(part.into_iter().flatten());
         all += latest.len() - before;
@@ -113,16 +115,18 @@ pub async fn draw(ask: &PageRequest, job: JobKey, now: Timestamp) -> Markup {
 fn beside(spans: &[(Timestamp, Timestamp)]) -> Vec<usize> {
     // When the last span of each lane begins.
     let mut lanes: Vec<Timestamp> = Vec::new();
-    let place = |(began, ended): &(Timestamp, Timestamp)| match lanes.iter().position(|next| ended <= next) {
-        Some(lane) => {
-            lanes[lane] = *began;
-            lane
-        }
-        None => {
-            lanes.push(*began);
-            lanes.len() - 1
-        }
-    };
+    let place =
+        |(began, ended): &(Timestamp, Timestamp)| match lanes.iter().position(|next| ended <= next)
+        {
+            Some(lane) => {
+                lanes[lane] = *began;
+                lane
+            }
+            None => {
+                lanes.push(*began);
+                lanes.len() - 1
+            }
+        };
     spans.iter().map(place).collect()
 }
 
@@ -132,8 +136,8 @@ mod tests {
 
     #[test]
     fn what_ran_at_the_same_time_lies_beside_each_other() {
-        let spans =
-            [(6, 9), (5, 8), (3, 5), (1, 6)].map(|(began, ended)| (Timestamp(began), Timestamp(ended)));
+        let spans = [(6, 9), (5, 8), (3, 5), (1, 6)]
+            .map(|(began, ended)| (Timestamp(began), Timestamp(ended)));
         assert_eq!(beside(&spans), [0, 1, 0, 2]);
     }
 }

@@ -31,7 +31,9 @@ impl FileKind {
     /// Detects the type from the content, because a task can give a file any name.
     pub fn of(first: &[u8]) -> FileKind {
         match first {
-            [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => FileKind::Picture("image/png"),
+            [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => {
+                FileKind::Picture("image/png")
+            }
             [0xff, 0xd8, 0xff, ..] => FileKind::Picture("image/jpeg"),
             [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..] => FileKind::Picture("image/gif"),
             [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => {
@@ -45,7 +47,8 @@ impl FileKind {
 
 fn is_text(first: &[u8]) -> bool {
     let is_cut = |error: std::str::Utf8Error| error.error_len().is_none();
-    let is_plain = |byte: &u8| *byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r' | 0x08 | 0x0c | 0x1b);
+    let is_plain =
+        |byte: &u8| *byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r' | 0x08 | 0x0c | 0x1b);
     first.iter().all(is_plain) && std::str::from_utf8(first).err().is_none_or(is_cut)
 }
 
@@ -61,17 +64,28 @@ async fn first(pieces: &mut Pieces, least: usize) -> io::Result<Bytes> {
 
 /// Whether browsers can show the file as a picture.
 pub async fn is_picture(ask: &PageRequest, made: &Made) -> bool {
-    let Ok((_, mut pieces)) = open(ask, &made.place, &made.path, Some(16)).await else { return false };
-    first(&mut pieces, 16).await.is_ok_and(|first| matches!(FileKind::of(&first), FileKind::Picture(_)))
+    let Ok((_, mut pieces)) = open(ask, &made.place, &made.path, Some(16)).await else {
+        return false;
+    };
+    first(&mut pieces, 16)
+        .await
+        .is_ok_and(|first| matches!(FileKind::of(&first), FileKind::Picture(_)))
 }
 
-/// Serves a file for display, or as a download if the browser cannot show it. No script in the file can run.
-pub async fn serve(ask: &PageRequest, place: &ResultLocation, path: &str, is_download: bool) -> HttpResponse {
+/// Serves a file for display, or as a download if the browser cannot show it. No script in the file
+/// can run.
+pub async fn serve(
+    ask: &PageRequest,
+    place: &ResultLocation,
+    path: &str,
+    is_download: bool,
+) -> HttpResponse {
     let opened = open(ask, place, path, None).await;
     let (length, mut pieces) = match opened {
         Ok(opened) => opened,
         Err(error) => {
-            let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            let status =
+                StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             return guarded(HttpResponse::build(status))
                 .content_type("text/plain; charset=utf-8")
                 .body(error.text());
@@ -89,7 +103,8 @@ pub async fn serve(ask: &PageRequest, place: &ResultLocation, path: &str, is_dow
             .content_type("application/octet-stream")
             .insert_header((header::CONTENT_DISPOSITION, attachment(path))),
     };
-    response.body(SizedStream::new(length, futures::stream::once(async { Ok(first) }).chain(pieces)))
+    response
+        .body(SizedStream::new(length, futures::stream::once(async { Ok(first) }).chain(pieces)))
 }
 
 /// The `Content-Disposition` value that makes a browser save the file under its name.
@@ -127,7 +142,8 @@ fn text(made: &Made, text: &str) -> Markup {
     // Drop the incomplete last line of a truncated text.
     let text = if is_cut { text.rsplit_once('\n').map_or(text, |(whole, _)| whole) } else { text };
     let name = made.path.to_lowercase();
-    let rows = if name.ends_with(".csv") || name.ends_with(".tsv") { table(text) } else { Vec::new() };
+    let rows =
+        if name.ends_with(".csv") || name.ends_with(".tsv") { table(text) } else { Vec::new() };
     let is_short = rows.len() > ROWS || rows.iter().any(|row| row.len() > COLUMNS);
     html! {
         @if let [head, rest @ ..] = &rows[..] {
@@ -142,10 +158,12 @@ fn text(made: &Made, text: &str) -> Markup {
     }
 }
 
-/// Parses CSV with commas, semicolons or tabs as separators. Cells may be quoted, and a doubled quote stands for one quote.
+/// Parses CSV with commas, semicolons or tabs as separators. Cells may be quoted, and a doubled
+/// quote stands for one quote.
 fn table(text: &str) -> Vec<Vec<String>> {
     let head = text.lines().next().unwrap_or_default();
-    let between = [',', ';', '\t'].into_iter().max_by_key(|one| head.matches(*one).count()).unwrap_or(',');
+    let between =
+        [',', ';', '\t'].into_iter().max_by_key(|one| head.matches(*one).count()).unwrap_or(',');
     let mut rows = Vec::new();
     let mut row = Vec::new();
     let mut cell = String::new();

@@ -1,5 +1,5 @@
-//! Shows a job's results, up to a hundred tasks per page: a gallery of pictures with placeholders for missing pictures, and a list of the
-//! other files.
+//! Shows a job's results, up to a hundred tasks per page: a gallery of pictures with placeholders
+//! for missing pictures, and a list of the other files.
 
 use super::look::is_picture;
 use super::{Finder, Made, ResultLocation, Shared, Span, TaskResults, stored};
@@ -72,7 +72,8 @@ struct CachedResults {
     outcome: Arc<Outcome>,
 }
 
-/// Caches the results of ended tasks, because open pages need them twice a second. Each entry records when to refresh it.
+/// Caches the results of ended tasks, because open pages need them twice a second. Each entry
+/// records when to refresh it.
 #[derive(Default)]
 pub struct ResultsCache(Mutex<BTreeMap<(TaskKey, Attempt), CachedResults>>);
 
@@ -95,7 +96,8 @@ impl Seen {
     }
 }
 
-/// The start of a page: the task at or after which the page begins, and the number of preceding tasks.
+/// The start of a page: the task at or after which the page begins, and the number of preceding
+/// tasks.
 #[derive(Clone, Copy)]
 struct Begin {
     task: TaskKey,
@@ -167,7 +169,12 @@ fn page_of(made: &Made) -> String {
             format!("{}?file={}#file", link(&["jobs", job, task]), encoded(&made.path))
         }
         ResultLocation::Container(container) => {
-            format!("{}?container={}&blob={}", link(&["storage"]), encoded(container), encoded(&made.path))
+            format!(
+                "{}?container={}&blob={}",
+                link(&["storage"]),
+                encoded(container),
+                encoded(&made.path)
+            )
         }
     }
 }
@@ -224,9 +231,13 @@ fn full(outcomes: &[Option<Arc<Outcome>>]) -> Option<usize> {
 }
 
 pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup {
-    let Some(job) = ask.console.api.engine.read(|cluster| cluster.job(job).cloned()) else { return html! {} };
-    let first = || ask.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default();
-    let begin = Begin::parse(address.get("after")).unwrap_or_else(|| Begin { task: first(), before: 0 });
+    let Some(job) = ask.console.api.engine.read(|cluster| cluster.job(job).cloned()) else {
+        return html! {};
+    };
+    let first =
+        || ask.console.api.engine.read(|cluster| cluster.first_task(job.key)).unwrap_or_default();
+    let begin =
+        Begin::parse(address.get("after")).unwrap_or_else(|| Begin { task: first(), before: 0 });
     let (mut tasks, mut next) = tasks(ask, job.key, begin).await;
     let finder = Finder::new(ask, job.id.as_str(), job.key);
     let outcomes = stream::iter(&tasks).map(|task| outcome(ask, &finder, task)).buffered(AT_ONCE);
@@ -301,7 +312,8 @@ pub async fn shown(ask: &PageRequest, address: &Address, job: JobKey) -> Markup 
     }
 }
 
-/// Files that several of these tasks have stored in the same place. Which task stored which file is not known.
+/// Files that several of these tasks have stored in the same place. Which task stored which file is
+/// not known.
 async fn together(ask: &PageRequest, sheets: &[(&Seen, Option<&Sheet>)]) -> Vec<(String, Sheet)> {
     let mut places: BTreeMap<&(String, String), Span> = BTreeMap::new();
     for (task, sheet) in sheets {
@@ -314,7 +326,8 @@ async fn together(ask: &PageRequest, sheets: &[(&Seen, Option<&Sheet>)]) -> Vec<
     let mut together = Vec::new();
     for ((container, prefix), span) in places {
         let files = stored(ask, container, prefix, Some(span)).into_iter();
-        let made = |(path, length)| Made::new(ResultLocation::Container(container.clone()), path, length);
+        let made =
+            |(path, length)| Made::new(ResultLocation::Container(container.clone()), path, length);
         let found = TaskResults { files: files.map(made).collect(), ..TaskResults::default() };
         if !found.files.is_empty() {
             together.push((container.clone(), Sheet::of(ask, found, SHARED).await));

@@ -1,4 +1,5 @@
-//! Streams all results of a job as one zip. If files are missing, a page lists them before the download.
+//! Streams all results of a job as one zip. If files are missing, a page lists them before the
+//! download.
 
 use super::{Finder, Made, ResultLocation, Shared, Span, open, stored};
 use crate::address::{encoded, link};
@@ -44,7 +45,8 @@ pub struct Agreed {
     without: Option<usize>,
 }
 
-/// The contents of a zip: the files with their names in the archive, and the tasks that are left out.
+/// The contents of a zip: the files with their names in the archive, and the tasks that are left
+/// out.
 #[derive(Default)]
 struct Plan {
     files: BTreeMap<String, Made>,
@@ -66,7 +68,8 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
     let mut shared = Shared::new();
     let mut ran_in_all = None::<Span>;
     let engine = &ask.console.api.engine;
-    let (first, tasks) = engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
+    let (first, tasks) =
+        engine.read(|cluster| (cluster.first_task(job.key), cluster.task_count(job.key)));
     plan.is_too_much = tasks > TASKS_MAX;
     let mut from = first.unwrap_or_default();
     let mut left = tasks;
@@ -106,8 +109,10 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
                 }
             };
             let folder = if tasks == 1 { String::new() } else { format!("{task}/") };
-            let named =
-                found.files.into_iter().map(|made| (inside(&format!("{folder}{}", made.name())), made));
+            let named = found
+                .files
+                .into_iter()
+                .map(|made| (inside(&format!("{folder}{}", made.name())), made));
             plan.files.extend(named);
             plan.is_too_much |= found.has_more;
             if !found.shared.is_empty() {
@@ -126,12 +131,17 @@ async fn plan(ask: &PageRequest, job: &JobRecord) -> Plan {
     plan
 }
 
-pub async fn of_job(ask: PageRequest, job: web::Path<String>, agreed: web::Query<Agreed>) -> HttpResponse {
+pub async fn of_job(
+    ask: PageRequest,
+    job: web::Path<String>,
+    agreed: web::Query<Agreed>,
+) -> HttpResponse {
     if let Err(why) = ask.check(Right::Read, &job) {
         return guarded(HttpResponse::Forbidden()).body(why.text());
     }
     let account = ask.visitor.caller.account;
-    let find = |id: JobId| ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).cloned());
+    let find =
+        |id: JobId| ask.console.api.engine.read(|cluster| cluster.job_by_id(account, &id).cloned());
     let Some(job) = JobId::new(&job).ok().and_then(find) else {
         return HttpResponse::NotFound().finish();
     };
@@ -150,7 +160,8 @@ pub async fn of_job(ask: PageRequest, job: web::Path<String>, agreed: web::Query
             let _ = sender.send(Err(error::ErrorInternalServerError(error))).await;
         }
     });
-    let pieces = stream::unfold(receiver, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
+    let pieces =
+        stream::unfold(receiver, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
     guarded(HttpResponse::Ok())
         .content_type("application/zip")
         .insert_header((header::CONTENT_DISPOSITION, name))
@@ -199,7 +210,9 @@ type Sender = mpsc::Sender<Result<Bytes, actix_web::Error>>;
 
 /// When a stored file was written.
 fn written_at(ask: &PageRequest, made: &Made) -> Timestamp {
-    let ResultLocation::Container(container) = &made.place else { return lote_coordinator::clock::wall() };
+    let ResultLocation::Container(container) = &made.place else {
+        return lote_coordinator::clock::wall();
+    };
     ask.console.api.engine.read(|cluster| {
         let blob = cluster.blobs().blob(ask.visitor.caller.account, container, &made.path);
         blob.map_or(cluster.clock(), |blob| blob.version.modified)
@@ -212,7 +225,11 @@ fn zip_time(at: Timestamp) -> zip::DateTime {
     zip::DateTime::from_date_and_time(year, month, day, hour, minute, second).unwrap_or_default()
 }
 
-async fn write(ask: &PageRequest, files: BTreeMap<String, Made>, sender: &Sender) -> io::Result<()> {
+async fn write(
+    ask: &PageRequest,
+    files: BTreeMap<String, Made>,
+    sender: &Sender,
+) -> io::Result<()> {
     let written = Written::default();
     let send = async || {
         let piece = Bytes::from(written.0.take());
@@ -222,7 +239,8 @@ async fn write(ask: &PageRequest, files: BTreeMap<String, Made>, sender: &Sender
     let mut zip = ZipWriter::new_stream(written.clone());
     let opened = stream::iter(files).map(|(name, made)| async move {
         let pieces = open(ask, &made.place, &made.path, None).await;
-        let (_, pieces) = pieces.map_err(|error| io::Error::other(format!("{name}: {}", error.text())))?;
+        let (_, pieces) =
+            pieces.map_err(|error| io::Error::other(format!("{name}: {}", error.text())))?;
         Ok::<_, io::Error>((name, made, pieces))
     });
     let mut opened = opened.buffered(AHEAD);

@@ -1,6 +1,8 @@
-//! Draws the timeline. Time runs to the right, and a task's height is its share of the machine's cores or GPUs.
+//! Draws the timeline. Time runs to the right, and a task's height is its share of the machine's
+//! cores or GPUs.
 //!
-//! Horizontal positions are percentages, so the drawing fits any screen while its text keeps its size.
+//! Horizontal positions are percentages, so the drawing fits any screen while its text keeps its
+//! size.
 
 use crate::address::link;
 use crate::usage::chart::{COLORS, Who, amount, color};
@@ -13,7 +15,8 @@ use std::collections::BTreeMap;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
-/// The choices of how far the drawing looks ahead. A quarter of each is a round time, for the ticks.
+/// The choices of how far the drawing looks ahead. A quarter of each is a round time, for the
+/// ticks.
 pub const SPANS: [(u64, &str); 5] = [
     (20 * MINUTE_MS, "20 min"),
     (HOUR_MS, "1 h"),
@@ -21,9 +24,11 @@ pub const SPANS: [(u64, &str); 5] = [
     (24 * HOUR_MS, "24 h"),
     (192 * HOUR_MS, "8 days"),
 ];
-/// The horizontal position of the current time, in percent. The same value is the distance between two ticks.
+/// The horizontal position of the current time, in percent. The same value is the distance between
+/// two ticks.
 const NOW: f64 = 20.0;
-/// A row has a band for each of these resources. Arrays of amounts have this order, and count thousandths.
+/// A row has a band for each of these resources. Arrays of amounts have this order, and count
+/// thousandths.
 const BANDS: [&str; 2] = ["core", "GPU"];
 /// The height of one core or GPU on a small machine, in pixels.
 const UNIT: f64 = 18.0;
@@ -97,11 +102,14 @@ pub struct Scale {
 }
 
 impl Scale {
-    /// Chooses the time span named `wanted`, or else the shortest span that shows every reservation and the ends of half of the tasks.
+    /// Chooses the time span named `wanted`, or else the shortest span that shows every reservation
+    /// and the ends of half of the tasks.
     pub fn new(now: Timestamp, wanted: &str, rows: &[Row]) -> Scale {
-        let mut ends: Vec<u64> = rows.iter().flat_map(Row::bars).map(|bar| bar.until.since_ms(now)).collect();
+        let mut ends: Vec<u64> =
+            rows.iter().flat_map(Row::bars).map(|bar| bar.until.since_ms(now)).collect();
         ends.sort_unstable();
-        let starts = rows.iter().filter_map(Row::reserved_from).map(|from| from.since_ms(now) / 3 * 4);
+        let starts =
+            rows.iter().filter_map(Row::reserved_from).map(|from| from.since_ms(now) / 3 * 4);
         let needed_ms = starts.chain(ends.get(ends.len() / 2).copied()).max().unwrap_or(0);
         let named = SPANS.into_iter().find(|(_, name)| *name == wanted);
         let span = named.or_else(|| SPANS.into_iter().find(|(ms, _)| *ms >= needed_ms));
@@ -117,7 +125,8 @@ impl Scale {
 pub fn rows(rows: &[Row], scale: Scale) -> Markup {
     let mut cores: BTreeMap<Who, u64> = BTreeMap::new();
     for (holder, bars) in rows.iter().flat_map(|row| &row.running) {
-        *cores.entry(holder.who()).or_default() += bars.iter().map(|bar| bar.amounts[0]).sum::<u64>();
+        *cores.entry(holder.who()).or_default() +=
+            bars.iter().map(|bar| bar.amounts[0]).sum::<u64>();
     }
     for reserved in rows.iter().filter_map(|row| row.reserved.as_ref()) {
         cores.entry(reserved.holder.who()).or_default();
@@ -125,7 +134,8 @@ pub fn rows(rows: &[Row], scale: Scale) -> Markup {
     let mut owners: Vec<Who> = cores.keys().filter(|who| **who != Who::Others).cloned().collect();
     owners.sort_by_key(|who| Reverse(cores[who]));
     owners.truncate(COLORS);
-    // Assign colours in name order, so that a user's colour stays the same when the usage ranking changes.
+    // Assign colours in name order, so that a user's colour stays the same when the usage ranking
+    // changes.
     owners.sort();
     let painter = Painter { scale, owners };
     let others = (cores.len() > painter.owners.len()).then_some(&Who::Others);
@@ -182,12 +192,14 @@ impl Painter {
         }
     }
 
-    /// Groups the running tasks. Tasks that outlast the reservation's start come first, so that the reservation fits below them.
+    /// Groups the running tasks. Tasks that outlast the reservation's start come first, so that the
+    /// reservation fits below them.
     fn blocks<'a>(&self, row: &'a Row, band: usize) -> Vec<Block<'a>> {
         let start = row.reserved_from().unwrap_or(Timestamp::MAX);
         let mut blocks = Vec::new();
         for (holder, bars) in &row.running {
-            let mut bars: Vec<Bar> = bars.iter().filter(|bar| bar.amounts[band] > 0).copied().collect();
+            let mut bars: Vec<Bar> =
+                bars.iter().filter(|bar| bar.amounts[band] > 0).copied().collect();
             bars.sort_by_key(|bar| Reverse(bar.until));
             let kind = |bar: &Bar| (bar.until > start, bar.is_estimate);
             for bars in bars.chunk_by(|one, next| kind(one) == kind(next)) {
@@ -203,7 +215,8 @@ impl Painter {
         let has = row.has[band];
         let used = row.bars().map(|bar| bar.amounts[band]).sum::<u64>();
         let height = (has as f64 / 1_000.0).clamp(2.0, 4.0) * UNIT;
-        // Scale by the larger of capacity and use: pools with Azure's VM sizes can overcommit a machine.
+        // Scale by the larger of capacity and use: pools with Azure's VM sizes can overcommit a
+        // machine.
         let pixels = |bar: &Bar| bar.amounts[band] as f64 * height / has.max(used) as f64;
         let mut top = 0.0;
         let mut shapes = Vec::new();
@@ -237,13 +250,19 @@ impl Painter {
         let steps: Vec<Step> = block
             .bars
             .iter()
-            .map(|bar| Step { left: scale.x(bar.from), right: scale.x(bar.until), height: pixels(bar) })
+            .map(|bar| Step {
+                left: scale.x(bar.from),
+                right: scale.x(bar.until),
+                height: pixels(bar),
+            })
             .collect();
         let height: f64 = steps.iter().map(|step| step.height).sum();
         let path = outline(&steps);
         let label_from = scale.x(longest.from).max(NOW);
         // Round up to whole minutes, so that most live updates need not resend the section.
-        let left = duration(longest.until.since_ms(scale.now).div_ceil(MINUTE_MS).saturating_mul(MINUTE_MS));
+        let left = duration(
+            longest.until.since_ms(scale.now).div_ceil(MINUTE_MS).saturating_mul(MINUTE_MS),
+        );
         html! {
             a.(self.color(&block.holder.who())).estimate[longest.is_estimate].reserved[block.is_reserved] href=[block.holder.page()] {
                 title {
@@ -283,7 +302,8 @@ struct Step {
 fn outline(steps: &[Step]) -> String {
     let down = steps.iter().map(|step| (step.right, step.height));
     let up = steps.iter().rev().map(|step| (step.left, -step.height));
-    let edges: Vec<(f64, f64)> = down.chain(up).map(|(x, dy)| ((x * 10.0).round() / 10.0, dy)).collect();
+    let edges: Vec<(f64, f64)> =
+        down.chain(up).map(|(x, dy)| ((x * 10.0).round() / 10.0, dy)).collect();
     let mut path = format!("M{} 0", edges.last().map_or(0.0, |edge| edge.0));
     let mut y = 0.0;
     for run in edges.chunk_by(|one, next| one.0 == next.0 && (one.1 > 0.0) == (next.1 > 0.0)) {

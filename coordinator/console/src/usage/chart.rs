@@ -114,14 +114,16 @@ fn area(lower: &[u64], upper: &[u64]) -> String {
 
 impl Chart {
     pub fn has(&self, of: Of) -> bool {
-        let all = self.columns.iter().flat_map(|column| column.people.values()).chain(self.sums.values());
+        let all =
+            self.columns.iter().flat_map(|column| column.people.values()).chain(self.sums.values());
         all.into_iter().any(|amount| amount.of(of) > 0)
     }
 
     /// Returns the users who get a colour of their own, the heaviest user first.
     fn shown(&self, of: Of) -> Vec<Who> {
         let mut sums: BTreeMap<&Who, u64> = BTreeMap::new();
-        for (who, amount) in self.columns.iter().flat_map(|column| &column.people).chain(&self.sums) {
+        for (who, amount) in self.columns.iter().flat_map(|column| &column.people).chain(&self.sums)
+        {
             *sums.entry(who).or_default() += amount.of(of);
         }
         let mut people: Vec<(&Who, u64)> =
@@ -155,9 +157,14 @@ impl Chart {
         let mut lower = vec![HEIGHT; columns.len()];
         let mut areas = Vec::new();
         for (rank, who) in shown.iter().chain([&Who::Others]).enumerate() {
-            let has = |column: &Vec<u64>| column.get(rank).copied().unwrap_or(0) * HEIGHT / (step * ticks);
-            let upper: Vec<u64> =
-                columns.iter().zip(&lower).map(|(column, below)| below.saturating_sub(has(column))).collect();
+            let has = |column: &Vec<u64>| {
+                column.get(rank).copied().unwrap_or(0) * HEIGHT / (step * ticks)
+            };
+            let upper: Vec<u64> = columns
+                .iter()
+                .zip(&lower)
+                .map(|(column, below)| below.saturating_sub(has(column)))
+                .collect();
             if upper != lower {
                 areas.push((color(rank, shown.len()), who.name(), area(&lower, &upper)));
             }
@@ -190,7 +197,8 @@ impl Chart {
             let sum: u64 = part.iter().filter_map(|column| column.get(rank)).sum();
             sum / (part.len().max(1) as u64)
         };
-        let has_others = columns.iter().any(|column| column.last().is_some_and(|others| *others > 0));
+        let has_others =
+            columns.iter().any(|column| column.last().is_some_and(|others| *others > 0));
         let people = shown.iter().chain(has_others.then_some(&Who::Others));
         let people: Vec<&str> = people.map(Who::name).collect();
         html! {
@@ -208,7 +216,8 @@ impl Chart {
         }
     }
 
-    /// Renders each user's usage as a table in the chart's colours. `when` is the heading of the number column.
+    /// Renders each user's usage as a table in the chart's colours. `when` is the heading of the
+    /// number column.
     pub fn people(&self, of: Of, when: &str) -> Markup {
         let shown = self.shown(of);
         let sums = Chart::split(&self.sums, &shown, of);

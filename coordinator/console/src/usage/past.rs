@@ -1,4 +1,5 @@
-//! Charts of past usage per user: from samples for the last day, and from the records that `lote usage` reads for longer spans.
+//! Charts of past usage per user: from samples for the last day, and from the records that
+//! `lote usage` reads for longer spans.
 
 use super::Span;
 use super::chart::{Amount, Chart, Column, People, Who};
@@ -23,7 +24,9 @@ fn time(minute: u32) -> Timestamp {
 fn of_sample(sample: &Sample) -> People {
     let people = sample.people.iter().map(|(name, work)| (Who::of(name.as_deref()), *work));
     let people = people.chain([(Who::Others, sample.others)]);
-    people.map(|(who, work)| (who, Amount { cores: work.millicores, gpus: work.gpus * 1_000 })).collect()
+    people
+        .map(|(who, work)| (who, Amount { cores: work.millicores, gpus: work.gpus * 1_000 }))
+        .collect()
 }
 
 /// The chart of the last hour in one-minute columns, or of the last day in ten-minute columns.
@@ -55,7 +58,8 @@ pub fn latest(ask: &PageRequest, account: AccountId, span: Span, now: Timestamp)
 
 type Days = BTreeMap<(Day, Option<String>), UsageTotals>;
 
-/// Per-account cache of the usage on finished days, with the first unfinished day as its key. Open pages need this data repeatedly.
+/// Per-account cache of the usage on finished days, with the first unfinished day as its key. Open
+/// pages need this data repeatedly.
 #[derive(Default)]
 pub struct PastUsageCache(Mutex<BTreeMap<AccountId, (Day, Arc<Days>)>>);
 
@@ -72,8 +76,12 @@ pub async fn days(
     let today = Day::of(now);
     let open = Day::of(Timestamp(now.0.saturating_sub(SETTLED_MS)));
     let found = web::block(move || {
-        let known =
-            past.0.lock().get(&account).filter(|(day, _)| *day == open).map(|(_, days)| Arc::clone(days));
+        let known = past
+            .0
+            .lock()
+            .get(&account)
+            .filter(|(day, _)| *day == open)
+            .map(|(_, days)| Arc::clone(days));
         let over = match known {
             Some(days) => days,
             None => {
@@ -94,7 +102,8 @@ pub async fn days(
     for ((day, owner), spent) in over.iter().chain(&latest) {
         let Some(people) = columns.get_mut(day) else { continue };
         // Round up, so that users with very little usage still appear.
-        let hours = Amount { cores: spent.core_us.div_ceil(3_600_000), gpus: spent.gpu_ms.div_ceil(3_600) };
+        let hours =
+            Amount { cores: spent.core_us.div_ceil(3_600_000), gpus: spent.gpu_ms.div_ceil(3_600) };
         for people in [people, &mut sums] {
             people.entry(Who::of(owner.as_deref())).or_default().add(hours);
         }

@@ -51,7 +51,9 @@ pub(super) fn constant(name: &str) -> Option<Value> {
         ("taskcompletion", DeallocationOption::TaskCompletion),
         ("retaineddata", DeallocationOption::RetainedData),
     ];
-    if let Some((_, option)) = options.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+    if let Some((_, option)) =
+        options.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))
+    {
         return Some(Value::Option(option));
     }
     let (prefix, unit) = name.split_once('_')?;
@@ -68,17 +70,23 @@ pub(super) fn constant(name: &str) -> Option<Value> {
         ("Year", 365 * 86_400 * TICKS_PER_SECOND),
     ];
     let unit = units.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(unit));
-    unit.filter(|_| prefix.eq_ignore_ascii_case("TimeInterval")).map(|(_, ticks)| Value::Interval(ticks))
+    unit.filter(|_| prefix.eq_ignore_ascii_case("TimeInterval"))
+        .map(|(_, ticks)| Value::Interval(ticks))
 }
 
-/// Applies an aggregate function to `numbers`. Returns `None` if `name` is not an aggregate function.
+/// Applies an aggregate function to `numbers`. Returns `None` if `name` is not an aggregate
+/// function.
 pub(super) fn of_all(name: &str, numbers: &[f64]) -> Option<Result<Value, String>> {
     let count = numbers.len() as f64;
     let sum = || numbers.iter().sum::<f64>();
     let largest = || numbers.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     let smallest = || numbers.iter().copied().fold(f64::INFINITY, f64::min);
     let of_some = |number: f64| {
-        if numbers.is_empty() { Err(format!("`{name}` of no numbers")) } else { Ok(Value::Double(number)) }
+        if numbers.is_empty() {
+            Err(format!("`{name}` of no numbers"))
+        } else {
+            Ok(Value::Double(number))
+        }
     };
     Some(match name {
         "avg" => of_some(sum() / count),
@@ -94,7 +102,9 @@ pub(super) fn of_all(name: &str, numbers: &[f64]) -> Option<Result<Value, String
         "len" => Ok(Value::Double(count)),
         // The sum of no numbers is -0; adding 0 turns it into 0.
         "sum" => Ok(Value::Double(sum() + 0.0)),
-        "norm" => Ok(Value::Double(numbers.iter().map(|number| number * number).sum::<f64>().sqrt())),
+        "norm" => {
+            Ok(Value::Double(numbers.iter().map(|number| number * number).sum::<f64>().sqrt()))
+        }
         "vec" | "doublevec" => Ok(Value::Vector(numbers.to_vec())),
         _ => return None,
     })
@@ -114,7 +124,8 @@ pub(super) fn of_each(name: &str) -> Option<fn(f64) -> f64> {
     })
 }
 
-/// Returns the value below which `percent` of the numbers lie, interpolating linearly between the two nearest numbers.
+/// Returns the value below which `percent` of the numbers lie, interpolating linearly between the
+/// two nearest numbers.
 pub(super) fn percentile(mut numbers: Vec<f64>, percent: f64) -> Result<Value, String> {
     if !(0.0..=100.0).contains(&percent) || numbers.is_empty() {
         return Err("`percentile` takes some numbers and a share from 0 to 100".to_owned());

@@ -23,8 +23,8 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Operators and punctuation. Longer marks come first, so that the longest match wins.
 const MARKS: [&str; 25] = [
-    "<=", ">=", "==", "!=", "&&", "||", "<", ">", "=", "!", "+", "-", "*", "/", "?", ":", ";", ",", ".", "(",
-    ")", "[", "]", "{", "}",
+    "<=", ">=", "==", "!=", "&&", "||", "<", ">", "=", "!", "+", "-", "*", "/", "?", ":", ";", ",",
+    ".", "(", ")", "[", "]", "{", "}",
 ];
 
 /// Returns all tokens with their positions. The last token is [`Token::End`].
@@ -87,7 +87,9 @@ impl<'a> Lexer<'a> {
     fn token(&mut self) -> Result<Token, String> {
         let Some(first) = self.peek() else { return Ok(Token::End) };
         let after = self.rest.chars().nth(1);
-        if first.is_ascii_digit() || (first == '.' && after.is_some_and(|next| next.is_ascii_digit())) {
+        if first.is_ascii_digit()
+            || (first == '.' && after.is_some_and(|next| next.is_ascii_digit()))
+        {
             return self.number();
         }
         if first == '"' {
@@ -97,7 +99,8 @@ impl<'a> Lexer<'a> {
         let dollar = first == '$';
         if begins(first) || (dollar && after.is_some_and(begins)) {
             self.take(usize::from(dollar));
-            let name = self.take_while(|character| character.is_ascii_alphanumeric() || character == '_');
+            let name =
+                self.take_while(|character| character.is_ascii_alphanumeric() || character == '_');
             return Ok(Token::Name { name: name.to_owned(), dollar });
         }
         let mark = MARKS.into_iter().find(|mark| self.rest.starts_with(mark));

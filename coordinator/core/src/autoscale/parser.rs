@@ -1,7 +1,8 @@
 //! Parses tokens into statements.
 //!
-//! Chains of operators with equal precedence, and chains of member accesses, are stored as flat lists instead of left-leaning trees. So the
-//! depth of the syntax tree depends on a formula's nesting, not on its length.
+//! Chains of operators with equal precedence, and chains of member accesses, are stored as flat
+//! lists instead of left-leaning trees. So the depth of the syntax tree depends on a formula's
+//! nesting, not on its length.
 
 use super::functions;
 use super::lexer::Token;
@@ -19,7 +20,8 @@ pub(super) enum Statement {
         to: Variable,
         value: Expression,
     },
-    /// An expression without an assignment. The parser accepts it; [`Statement::check`] and evaluation reject it.
+    /// An expression without an assignment. The parser accepts it; [`Statement::check`] and
+    /// evaluation reject it.
     Bare(Expression),
     Stop,
 }
@@ -80,7 +82,9 @@ impl Statement {
     pub(super) fn check(&self) -> Result<(), SyntaxError> {
         match self {
             Statement::Assign { value, .. } => value.check(),
-            Statement::Bare(expression) => Err(at(expression.place, "this assigns nothing to a variable")),
+            Statement::Bare(expression) => {
+                Err(at(expression.place, "this assigns nothing to a variable"))
+            }
             Statement::Stop => Ok(()),
         }
     }
@@ -98,7 +102,9 @@ impl Expression {
             }
             Kind::Members { of, members } => {
                 of.check()?;
-                members.iter().try_for_each(|member| all(member.arguments.as_deref().unwrap_or_default()))
+                members
+                    .iter()
+                    .try_for_each(|member| all(member.arguments.as_deref().unwrap_or_default()))
             }
             Kind::Sign { of, .. } => of.check(),
             Kind::Row { first, rest } => {
@@ -106,7 +112,9 @@ impl Expression {
                 rest.iter().try_for_each(|(_, expression)| expression.check())
             }
             Kind::Choice { branches, otherwise } => {
-                branches.iter().try_for_each(|(when, then)| when.check().and_then(|()| then.check()))?;
+                branches
+                    .iter()
+                    .try_for_each(|(when, then)| when.check().and_then(|()| then.check()))?;
                 otherwise.check()
             }
         }
@@ -136,7 +144,8 @@ pub(super) fn parse(tokens: Vec<(SourcePosition, Token)>) -> Result<Vec<Statemen
 }
 
 struct Parser {
-    /// The formula's tokens with their positions. The last is [`Token::End`]; the parser never advances past that token.
+    /// The formula's tokens with their positions. The last is [`Token::End`]; the parser never
+    /// advances past that token.
     tokens: Vec<(SourcePosition, Token)>,
     next: usize,
     depth: usize,
@@ -148,7 +157,9 @@ impl Parser {
     }
 
     fn place(&self) -> SourcePosition {
-        self.tokens.get(self.next).map_or(SourcePosition { line: 1, column: 1 }, |(place, _)| *place)
+        self.tokens
+            .get(self.next)
+            .map_or(SourcePosition { line: 1, column: 1 }, |(place, _)| *place)
     }
 
     fn advance(&mut self) {
@@ -216,7 +227,9 @@ impl Parser {
         parse: impl FnOnce(&mut Self) -> Result<T, SyntaxError>,
     ) -> Result<T, SyntaxError> {
         if self.depth == DEPTH_MAX {
-            return Err(self.error(format!("there are more than {DEPTH_MAX} levels in one another")));
+            return Err(
+                self.error(format!("there are more than {DEPTH_MAX} levels in one another"))
+            );
         }
         self.depth += 1;
         let parsed = parse(self);
@@ -234,7 +247,10 @@ impl Parser {
                     return Ok(if branches.is_empty() {
                         expression
                     } else {
-                        Expression { place, kind: Kind::Choice { branches, otherwise: Box::new(expression) } }
+                        Expression {
+                            place,
+                            kind: Kind::Choice { branches, otherwise: Box::new(expression) },
+                        }
                     });
                 }
                 let then = parser.expression()?;

@@ -8,7 +8,8 @@ use super::{Inputs, Run, RunError, RunErrorCode, SourcePosition, Targets};
 use lote_types::model::DeallocationOption;
 use std::collections::BTreeMap;
 
-/// Maximum number of vector elements that a run may process. For comparison, a whole day has 2,880 samples.
+/// Maximum number of vector elements that a run may process. For comparison, a whole day has 2,880
+/// samples.
 const WORK_MAX: usize = 5_000_000;
 /// Maximum length of a vector.
 const VECTOR_MAX: usize = 100_000;
@@ -46,7 +47,9 @@ pub(super) fn run(statements: &[Statement], inputs: &Inputs<'_>) -> Run {
         work: 0,
     };
     match runner.run(statements) {
-        Ok(targets) => Run { targets, option: runner.option, results: runner.results(targets), error: None },
+        Ok(targets) => {
+            Run { targets, option: runner.option, results: runner.results(targets), error: None }
+        }
         Err(error) => {
             let option = DeallocationOption::Requeue;
             let results = system_results(inputs.targets, option);
@@ -57,10 +60,12 @@ pub(super) fn run(statements: &[Statement], inputs: &Inputs<'_>) -> Run {
 
 struct Runner<'a> {
     inputs: &'a Inputs<'a>,
-    /// The targets assigned so far, not yet converted to whole numbers, each with the position of its assignment.
+    /// The targets assigned so far, not yet converted to whole numbers, each with the position of
+    /// its assignment.
     assigned: BTreeMap<Own, (SourcePosition, Value)>,
     option: DeallocationOption,
-    /// User-defined variables, each with a flag that says whether its first assignment had a `$` prefix.
+    /// User-defined variables, each with a flag that says whether its first assignment had a `$`
+    /// prefix.
     variables: BTreeMap<String, (bool, Value)>,
     random: u64,
     /// Number of vector elements processed so far.
@@ -94,7 +99,8 @@ fn system_results(targets: Targets, option: DeallocationOption) -> String {
     let Targets { dedicated, low_priority } = targets;
     let option = option_name(option);
     format!(
-        "$TargetDedicatedNodes={dedicated};$TargetLowPriorityNodes={low_priority};$NodeDeallocationOption={option}"
+        "$TargetDedicatedNodes={dedicated};$TargetLowPriorityNodes={low_priority};\
+         $NodeDeallocationOption={option}"
     )
 }
 
@@ -120,13 +126,17 @@ impl Runner<'_> {
         })
     }
 
-    /// Returns the target assigned under its full name, otherwise the one assigned under its alias, otherwise `current`.
+    /// Returns the target assigned under its full name, otherwise the one assigned under its alias,
+    /// otherwise `current`.
     fn target(&self, names: [Own; 2], current: u32) -> Result<u32, RunError> {
         let Some((place, value)) = names.iter().find_map(|name| self.assigned.get(name)) else {
             return Ok(current);
         };
         let Value::Double(number) = value.clone().plain() else {
-            return Err(fault(*place, format!("a number of nodes is a number, not {}", value.kind())));
+            return Err(fault(
+                *place,
+                format!("a number of nodes is a number, not {}", value.kind()),
+            ));
         };
         // The target is rounded toward zero, and negative values become 0.
         if !number.is_finite() || number > f64::from(i32::MAX) {
@@ -153,7 +163,10 @@ impl Runner<'_> {
             Some(Own::Option) => match value {
                 Value::Option(option) => self.option = option,
                 other => {
-                    return Err(fault(to.place, format!("{} is no deallocation option", other.kind())));
+                    return Err(fault(
+                        to.place,
+                        format!("{} is no deallocation option", other.kind()),
+                    ));
                 }
             },
             Some(target) => drop(self.assigned.insert(target, (to.place, value))),
@@ -166,8 +179,10 @@ impl Runner<'_> {
     }
 
     fn assign_own(&mut self, to: &Variable, value: Value) {
-        let variable =
-            self.variables.entry(to.name.clone()).or_insert_with(|| (to.dollar, Value::Double(0.0)));
+        let variable = self
+            .variables
+            .entry(to.name.clone())
+            .or_insert_with(|| (to.dollar, Value::Double(0.0)));
         variable.1 = value;
     }
 
@@ -190,7 +205,8 @@ impl Runner<'_> {
                 None => {}
             }
             if let Some(sampled) = sampling::variable(name) {
-                return sampling::newest(self.inputs, sampled).map_err(|lack| lacking(*place, name, lack));
+                return sampling::newest(self.inputs, sampled)
+                    .map_err(|lack| lacking(*place, name, lack));
             }
         }
         let own = self.variables.get(name).map(|(_, value)| value.clone());
@@ -198,7 +214,8 @@ impl Runner<'_> {
         functions::constant(name).or(own).ok_or_else(undefined)
     }
 
-    /// Limits the duration of a run: every operation whose cost grows with a vector's length is counted here.
+    /// Limits the duration of a run: every operation whose cost grows with a vector's length is
+    /// counted here.
     fn count(&mut self, place: SourcePosition, numbers: usize) -> Result<(), RunError> {
         self.work = self.work.saturating_add(numbers);
         if self.work > WORK_MAX || numbers > VECTOR_MAX {
@@ -253,15 +270,23 @@ impl Runner<'_> {
     fn is_true(&mut self, expression: &Expression) -> Result<bool, RunError> {
         match self.value(expression)?.plain() {
             Value::Double(number) => Ok(number != 0.0),
-            other => Err(fault(expression.place, format!("{} is neither true nor false", other.kind()))),
+            other => {
+                Err(fault(expression.place, format!("{} is neither true nor false", other.kind())))
+            }
         }
     }
 
-    fn row(&mut self, first: &Expression, rest: &[(&'static str, Expression)]) -> Result<Value, RunError> {
+    fn row(
+        &mut self,
+        first: &Expression,
+        rest: &[(&'static str, Expression)],
+    ) -> Result<Value, RunError> {
         if let Some((operator @ ("&&" | "||"), _)) = rest.first() {
             // Short-circuit: stop at the first operand that decides the result.
             let decides = *operator == "||";
-            for expression in std::iter::once(first).chain(rest.iter().map(|(_, expression)| expression)) {
+            for expression in
+                std::iter::once(first).chain(rest.iter().map(|(_, expression)| expression))
+            {
                 if self.is_true(expression)? == decides {
                     return Ok(Value::truth(decides));
                 }
@@ -271,15 +296,21 @@ impl Runner<'_> {
         let mut left = self.value(first)?;
         for (operator, expression) in rest {
             let right = self.value(expression)?;
-            let length = |value: &Value| if let Value::Vector(numbers) = value { numbers.len() } else { 0 };
+            let length =
+                |value: &Value| if let Value::Vector(numbers) = value { numbers.len() } else { 0 };
             self.count(expression.place, length(&left).max(length(&right)))?;
-            left = operate(operator, left.plain(), right.plain()).map_err(|why| fault(first.place, why))?;
+            left = operate(operator, left.plain(), right.plain())
+                .map_err(|why| fault(first.place, why))?;
         }
         Ok(left)
     }
 
     /// Evaluates a list of numbers and vectors, and flattens it into one vector.
-    fn numbers(&mut self, place: SourcePosition, arguments: &[Expression]) -> Result<Vec<f64>, RunError> {
+    fn numbers(
+        &mut self,
+        place: SourcePosition,
+        arguments: &[Expression],
+    ) -> Result<Vec<f64>, RunError> {
         let mut numbers = Vec::new();
         for argument in arguments {
             match self.value(argument)? {
@@ -304,7 +335,8 @@ impl Runner<'_> {
         functions::check(name, arguments.len()).map_err(|why| fault(place, why))?;
         let name = name.to_ascii_lowercase();
         if let Some(function) = functions::of_each(&name) {
-            // Evaluate the argument only once: otherwise each level of nested calls would double the work.
+            // Evaluate the argument only once: otherwise each level of nested calls would double
+            // the work.
             let numbers = match arguments {
                 [argument] => match self.value(argument)? {
                     Value::Double(number) => return Ok(Value::Double(function(number))),
@@ -320,9 +352,9 @@ impl Runner<'_> {
             ("time", []) => Ok(Value::of_time(self.inputs.now)),
             ("time", [text]) => match self.value(text)? {
                 Value::Text(text) if text.is_empty() => Ok(Value::of_time(self.inputs.now)),
-                Value::Text(text) => {
-                    value::read_time(&text).map(Value::Time).ok_or_else(|| format!("\"{text}\" is no time"))
-                }
+                Value::Text(text) => value::read_time(&text)
+                    .map(Value::Time)
+                    .ok_or_else(|| format!("\"{text}\" is no time")),
                 other => Err(format!("`time` takes a string, not {}", other.kind())),
             },
             ("percentile" | "val", [numbers, number]) => {
@@ -330,14 +362,16 @@ impl Runner<'_> {
                 match self.value(number)?.plain() {
                     Value::Double(number) if name == "val" => functions::val(&numbers, number),
                     Value::Double(number) => functions::percentile(numbers, number),
-                    other => {
-                        Err(format!("`{name}` takes a number in the second place, not {}", other.kind()))
-                    }
+                    other => Err(format!(
+                        "`{name}` takes a number in the second place, not {}",
+                        other.kind()
+                    )),
                 }
             }
             _ => {
                 let numbers = self.numbers(place, arguments)?;
-                functions::of_all(&name, &numbers).unwrap_or_else(|| Err(format!("`{name}` gives no value")))
+                functions::of_all(&name, &numbers)
+                    .unwrap_or_else(|| Err(format!("`{name}` gives no value")))
             }
         };
         done.map_err(|why| fault(place, why))
@@ -354,7 +388,8 @@ impl Runner<'_> {
                 Kind::Variable(Variable { place, name, dollar: true }),
                 [Member { name: method, arguments: Some(arguments) }, rest @ ..],
             ) if let Some(sampled) = sampling::variable(name) => {
-                let values = arguments.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?;
+                let values =
+                    arguments.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?;
                 let value = sampling::method(self.inputs, sampled, method, values);
                 let value = value.map_err(|lack| lacking(*place, name, lack))?;
                 (self.counted(*place, value)?, rest)
@@ -406,9 +441,8 @@ fn operate(operator: &str, left: Value, right: Value) -> Result<Value, String> {
         let order = match (&left, &right) {
             (Value::Double(left), Value::Double(right)) => left.partial_cmp(right),
             (Value::Text(left), Value::Text(right)) => Some(left.cmp(right)),
-            (Value::Time(left), Value::Time(right)) | (Value::Interval(left), Value::Interval(right)) => {
-                Some(left.cmp(right))
-            }
+            (Value::Time(left), Value::Time(right))
+            | (Value::Interval(left), Value::Interval(right)) => Some(left.cmp(right)),
             _ => return Err(does_not_fit(operator, &left, &right)),
         };
         // NaN is unequal to every value.
@@ -437,16 +471,26 @@ fn operate(operator: &str, left: Value, right: Value) -> Result<Value, String> {
                     right.len()
                 ));
             }
-            Value::Vector(left.into_iter().zip(right).map(|(left, right)| number(left, right)).collect())
+            Value::Vector(
+                left.into_iter().zip(right).map(|(left, right)| number(left, right)).collect(),
+            )
         }
         (Value::Double(factor), "*", Value::Interval(ticks))
         | (Value::Interval(ticks), "*", Value::Double(factor)) => interval(ticks as f64 * factor),
         (Value::Interval(ticks), "/", Value::Double(divisor)) => interval(ticks as f64 / divisor),
-        (Value::Interval(left), "+", Value::Interval(right)) => Value::Interval(left.saturating_add(right)),
-        (Value::Interval(left), "-", Value::Interval(right)) => Value::Interval(left.saturating_sub(right)),
+        (Value::Interval(left), "+", Value::Interval(right)) => {
+            Value::Interval(left.saturating_add(right))
+        }
+        (Value::Interval(left), "-", Value::Interval(right)) => {
+            Value::Interval(left.saturating_sub(right))
+        }
         (Value::Interval(interval), "+", Value::Time(time))
-        | (Value::Time(time), "+", Value::Interval(interval)) => Value::Time(time.saturating_add(interval)),
-        (Value::Time(time), "-", Value::Interval(interval)) => Value::Time(time.saturating_sub(interval)),
+        | (Value::Time(time), "+", Value::Interval(interval)) => {
+            Value::Time(time.saturating_add(interval))
+        }
+        (Value::Time(time), "-", Value::Interval(interval)) => {
+            Value::Time(time.saturating_sub(interval))
+        }
         (Value::Time(left), "-", Value::Time(right)) => Value::Interval(left.saturating_sub(right)),
         (left, operator, right) => return Err(does_not_fit(operator, &left, &right)),
     })

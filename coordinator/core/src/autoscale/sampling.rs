@@ -1,4 +1,5 @@
-//! The formula variables that hold a pool's sampled metrics, such as `$PendingTasks`, and their methods.
+//! The formula variables that hold a pool's sampled metrics, such as `$PendingTasks`, and their
+//! methods.
 
 use super::value::{TICKS_PER_MS, Value, ticks};
 use super::{Inputs, SAMPLE_EVERY_MS, Sampled};
@@ -9,7 +10,8 @@ const PERIOD_TICKS: i64 = SAMPLE_EVERY_MS as i64 * TICKS_PER_MS;
 
 /// Why reading a sampled variable or calling one of its methods failed.
 pub(super) enum Lack {
-    /// Too few samples. Both fields are percentages of the possible samples; the error message truncates them to whole numbers.
+    /// Too few samples. Both fields are percentages of the possible samples; the error message
+    /// truncates them to whole numbers.
     Samples {
         wanted: f64,
         received: f64,
@@ -50,7 +52,10 @@ pub(super) fn variable(name: &str) -> Option<Sampled> {
         ("NetworkInBytes", Sampled::NetworkInBytes),
         ("NetworkOutBytes", Sampled::NetworkOutBytes),
     ];
-    known.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, variable)| variable)
+    known
+        .into_iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(name))
+        .map(|(_, variable)| variable)
 }
 
 /// Returns the newest sample, which is the value of the variable when used without a method.
@@ -70,7 +75,8 @@ pub(super) fn method(
     let arguments: Vec<Value> = arguments.into_iter().map(Value::plain).collect();
     match (name.to_ascii_lowercase().as_str(), arguments.as_slice()) {
         ("getsample", [Value::Double(count)]) => {
-            // Return the newest `count` samples, regardless of their age. A count below 1 returns none.
+            // Return the newest `count` samples, regardless of their age. A count below 1 returns
+            // none.
             let first = samples.len().saturating_sub(*count as usize);
             Ok(Value::Vector(samples[first..].iter().map(|(_, value)| *value).collect()))
         }
@@ -92,9 +98,10 @@ pub(super) fn method(
             let first = samples.first().map(|(time, _)| Value::of_time(*time));
             first.ok_or(Lack::Samples { wanted: PERCENT_DEFAULT, received: 0.0 })
         }
-        ("getsample" | "getsamplepercent" | "getsampleperiod" | "count" | "historybegintime", _) => {
-            Err(Lack::Fault(format!("`{name}` does not take these arguments")))
-        }
+        (
+            "getsample" | "getsamplepercent" | "getsampleperiod" | "count" | "historybegintime",
+            _,
+        ) => Err(Lack::Fault(format!("`{name}` does not take these arguments"))),
         _ => Err(Lack::Fault(format!("there is no method `{name}`"))),
     }
 }
@@ -121,7 +128,8 @@ impl Window {
         Ok(Window { low: one.min(other), high: one.max(other) })
     }
 
-    /// Returns the samples in the window, and their number as a percentage of the samples that the window could hold.
+    /// Returns the samples in the window, and their number as a percentage of the samples that the
+    /// window could hold.
     fn find(&self, samples: &History) -> (Vec<f64>, f64) {
         let is_inside = |at: i64| self.low < at && at <= self.high;
         let inside = samples.iter().filter(|(at, _)| is_inside(ticks(*at)));
@@ -133,6 +141,10 @@ impl Window {
 
     fn take(&self, samples: &History, wanted: f64) -> Result<Value, Lack> {
         let (found, received) = self.find(samples);
-        if received < wanted { Err(Lack::Samples { wanted, received }) } else { Ok(Value::Vector(found)) }
+        if received < wanted {
+            Err(Lack::Samples { wanted, received })
+        } else {
+            Ok(Value::Vector(found))
+        }
     }
 }

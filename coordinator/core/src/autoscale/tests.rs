@@ -1,4 +1,5 @@
-//! Tests the worked examples of `autoscale.md` (§12), by number, and the limits that a formula must not exceed.
+//! Tests the worked examples of `autoscale.md` (§12), by number, and the limits that a formula must
+//! not exceed.
 
 use super::*;
 use proptest::prelude::*;
@@ -6,7 +7,8 @@ use proptest::prelude::*;
 /// 2024-01-17T12:00:00Z, a Wednesday.
 const NOW: Timestamp = Timestamp(1_705_492_800_000);
 
-/// A pool with `count` samples. `value` returns a variable's value for a sample index, where 0 is the newest sample.
+/// A pool with `count` samples. `value` returns a variable's value for a sample index, where 0 is
+/// the newest sample.
 struct Fixture {
     targets: Targets,
     count: u64,
@@ -95,8 +97,9 @@ fn short(results: &str) -> String {
 
 /// The formula that examples 2 and 3 share.
 const CAPPED: &str = "cap = 20; seen = $PendingTasks.GetSamplePercent(5 * TimeInterval_Minute); \
-    load = seen < 70 ? 1 : avg($PendingTasks.GetSample(5 * TimeInterval_Minute)); \
-    $TargetDedicatedNodes = min(cap, load / $TaskSlotsPerNode); $NodeDeallocationOption = taskcompletion;";
+                      load = seen < 70 ? 1 : avg($PendingTasks.GetSample(5 * \
+                      TimeInterval_Minute)); $TargetDedicatedNodes = min(cap, load / \
+                      $TaskSlotsPerNode); $NodeDeallocationOption = taskcompletion;";
 
 #[test]
 fn worked_examples_that_come_to_something() {
@@ -113,29 +116,30 @@ fn worked_examples_that_come_to_something() {
         (
             7,
             A,
-            "spot = 14; $TargetDedicatedNodes = min(spot, $PreemptedNodeCount.GetSample(2 * TimeInterval_Minute)); \
-             $TargetLowPriorityNodes = spot - $TargetDedicatedNodes;",
+            "spot = 14; $TargetDedicatedNodes = min(spot, $PreemptedNodeCount.GetSample(2 * \
+             TimeInterval_Minute)); $TargetLowPriorityNodes = spot - $TargetDedicatedNodes;",
             "TD=0;TL=14;ND=requeue;spot=14",
         ),
         (
             8,
             A,
             "spot = 14; lost = max($PreemptedNodeCount.GetSample(2 * TimeInterval_Minute)); \
-             $TargetDedicatedNodes = min(spot, lost); $TargetLowPriorityNodes = spot - $TargetDedicatedNodes;",
+             $TargetDedicatedNodes = min(spot, lost); $TargetLowPriorityNodes = spot - \
+             $TargetDedicatedNodes;",
             "TD=3;TL=11;ND=requeue;lost=3;spot=14",
         ),
         (
             9,
             A,
-            "now = time(); busy = now.weekday >= 1 && now.weekday <= 5 && now.hour >= 8 && now.hour < 18; \
-             $TargetDedicatedNodes = busy ? 20 : 2;",
+            "now = time(); busy = now.weekday >= 1 && now.weekday <= 5 && now.hour >= 8 && \
+             now.hour < 18; $TargetDedicatedNodes = busy ? 20 : 2;",
             "TD=20;TL=4;ND=requeue;busy=1;now=2024-01-17T12:00:00.000Z",
         ),
         (
             10,
             A,
-            "local = time(\"2024-01-21T03:00:00Z\") + (-6 * TimeInterval_Hour); wd = local.weekday; h = local.hour; \
-             $TargetDedicatedNodes = wd >= 1 && wd <= 5 ? 20 : 3;",
+            "local = time(\"2024-01-21T03:00:00Z\") + (-6 * TimeInterval_Hour); wd = \
+             local.weekday; h = local.hour; $TargetDedicatedNodes = wd >= 1 && wd <= 5 ? 20 : 3;",
             "TD=3;TL=4;ND=requeue;h=21;local=2024-01-20T21:00:00.000Z;wd=6",
         ),
         (
@@ -148,35 +152,43 @@ fn worked_examples_that_come_to_something() {
         (
             12,
             A,
-            "wait = max($ActiveTasks.GetSample(0 * TimeInterval_Minute, 2 * TimeInterval_Minute)); \
-             before = avg($ActiveTasks.GetSample(10 * TimeInterval_Minute, 5 * TimeInterval_Minute)); \
-             $TargetLowPriorityNodes = wait > before ? 10 : 0;",
+            "wait = max($ActiveTasks.GetSample(0 * TimeInterval_Minute, 2 * \
+             TimeInterval_Minute)); before = avg($ActiveTasks.GetSample(10 * TimeInterval_Minute, \
+             5 * TimeInterval_Minute)); $TargetLowPriorityNodes = wait > before ? 10 : 0;",
             "TD=10;TL=10;ND=requeue;before=20;wait=40",
         ),
         (
             13,
             A,
-            "g = $ActiveTasks.GetSample(time(\"2024-01-17T11:50:00Z\"), time(\"2024-01-17T11:55:00Z\"), 90); \
-             $TargetDedicatedNodes = avg(g) / len(g);",
+            "g = $ActiveTasks.GetSample(time(\"2024-01-17T11:50:00Z\"), \
+             time(\"2024-01-17T11:55:00Z\"), 90); $TargetDedicatedNodes = avg(g) / len(g);",
             "TD=2;TL=4;ND=requeue;g=[20,20,20,20,20,20,20,20,20,20]",
         ),
         (
             14,
             A,
-            "last = $ActiveTasks.GetSample(3); $TargetDedicatedNodes = sum(last) / len(last) > 30 || 1 / 0 > 5 ? 4 : 2;",
+            "last = $ActiveTasks.GetSample(3); $TargetDedicatedNodes = sum(last) / len(last) > 30 \
+             || 1 / 0 > 5 ? 4 : 2;",
             "TD=4;TL=4;ND=requeue;last=[40,40,40]",
         ),
-        (15, C, "$TargetDedicatedNodes = max(0, $PendingTasks.GetSample(1));", "TD=0;TL=0;ND=requeue"),
+        (
+            15,
+            C,
+            "$TargetDedicatedNodes = max(0, $PendingTasks.GetSample(1));",
+            "TD=0;TL=0;ND=requeue",
+        ),
         (
             17,
             A,
-            "v = [1, 2, 3] * 2; w = v + [1, 1, 1]; x = val(w, 2); $TargetDedicatedNodes = avg(v, 7) + x;",
+            "v = [1, 2, 3] * 2; w = v + [1, 1, 1]; x = val(w, 2); $TargetDedicatedNodes = avg(v, \
+             7) + x;",
             "TD=11;TL=4;ND=requeue;v=[2,4,6];w=[3,5,7];x=7",
         ),
         (
             19,
             A,
-            "v = [4, 8, 15, 16, 23, 42]; p = percentile(v, 50); $TargetDedicatedNodes = round(p) - floor(std(1, 3));",
+            "v = [4, 8, 15, 16, 23, 42]; p = percentile(v, 50); $TargetDedicatedNodes = round(p) \
+             - floor(std(1, 3));",
             "TD=15;TL=4;ND=requeue;p=15.5;v=[4,8,15,16,23,42]",
         ),
         (
@@ -189,30 +201,31 @@ fn worked_examples_that_come_to_something() {
         (
             21,
             A,
-            "$TargetDedicatedNodes = norm(3, 4) + range([9, 2], 4) + min(5) + len(1, [2, 3]) + sum();",
+            "$TargetDedicatedNodes = norm(3, 4) + range([9, 2], 4) + min(5) + len(1, [2, 3]) + \
+             sum();",
             "TD=20;TL=4;ND=requeue",
         ),
         (
             22,
             A,
-            "age = time() - $ActiveTasks.HistoryBeginTime(); \
-             $TargetDedicatedNodes = age > 30 * TimeInterval_Minute ? 1 : 5;",
+            "age = time() - $ActiveTasks.HistoryBeginTime(); $TargetDedicatedNodes = age > 30 * \
+             TimeInterval_Minute ? 1 : 5;",
             "TD=1;TL=4;ND=requeue;age=PT59M45S",
         ),
         (
             23,
             A,
-            "n = $ActiveTasks.Count(); s = $ActiveTasks.GetSamplePeriod(); full = n * s >= TimeInterval_Hour; \
-             $TargetDedicatedNodes = full ? 6 : 1;",
+            "n = $ActiveTasks.Count(); s = $ActiveTasks.GetSamplePeriod(); full = n * s >= \
+             TimeInterval_Hour; $TargetDedicatedNodes = full ? 6 : 1;",
             "TD=6;TL=4;ND=requeue;full=1;n=120;s=PT30S",
         ),
         (
             24,
             A,
-            "born = time(\"2024-01-17T11:55:00Z\"); life = time() - born; \
-             $TargetDedicatedNodes = life > 10 * TimeInterval_Minute ? \
-             (max($RunningTasks.GetSample(5 * TimeInterval_Minute, 50), $ActiveTasks.GetSample(5 * TimeInterval_Minute, 50)) \
-             == 0 ? 0 : $TargetDedicatedNodes) : 4;",
+            "born = time(\"2024-01-17T11:55:00Z\"); life = time() - born; $TargetDedicatedNodes = \
+             life > 10 * TimeInterval_Minute ? (max($RunningTasks.GetSample(5 * \
+             TimeInterval_Minute, 50), $ActiveTasks.GetSample(5 * TimeInterval_Minute, 50)) == 0 \
+             ? 0 : $TargetDedicatedNodes) : 4;",
             "TD=4;TL=4;ND=requeue;born=2024-01-17T11:55:00.000Z;life=PT5M",
         ),
         (
@@ -225,10 +238,10 @@ fn worked_examples_that_come_to_something() {
         (
             26,
             A,
-            "ramp = $CurrentDedicatedNodes + 2; \
-             need = ceil(max($PendingTasks.GetSample(5 * TimeInterval_Minute)) / $TaskSlotsPerNode); \
-             $TargetDedicatedNodes = max(1, min(ramp, need)); \
-             $TargetLowPriorityNodes = max(0, need - $TargetDedicatedNodes); $NodeDeallocationOption = taskcompletion;",
+            "ramp = $CurrentDedicatedNodes + 2; need = ceil(max($PendingTasks.GetSample(5 * \
+             TimeInterval_Minute)) / $TaskSlotsPerNode); $TargetDedicatedNodes = max(1, min(ramp, \
+             need)); $TargetLowPriorityNodes = max(0, need - $TargetDedicatedNodes); \
+             $NodeDeallocationOption = taskcompletion;",
             "TD=12;TL=0;ND=taskcompletion;need=12;ramp=12",
         ),
         (
@@ -240,10 +253,16 @@ fn worked_examples_that_come_to_something() {
         (
             28,
             A,
-            "$TargetDedicatedNodes = $CurrentDedicatedNodes * 1.1; half = 0.5; $TargetLowPriorityNodes = half;",
+            "$TargetDedicatedNodes = $CurrentDedicatedNodes * 1.1; half = 0.5; \
+             $TargetLowPriorityNodes = half;",
             "TD=11;TL=0;ND=requeue;half=0.5",
         ),
-        (29, A, "$TargetDedicatedNodes = 7; stop(); $TargetDedicatedNodes = 1;", "TD=7;TL=4;ND=requeue"),
+        (
+            29,
+            A,
+            "$TargetDedicatedNodes = 7; stop(); $TargetDedicatedNodes = 1;",
+            "TD=7;TL=4;ND=requeue",
+        ),
         (
             34,
             A,
@@ -253,8 +272,8 @@ fn worked_examples_that_come_to_something() {
         (
             35,
             A,
-            "// weekend burst\nt0 = time(\"2024-01-20T00:00:00Z\");\n\
-             $TargetLowPriorityNodes = t0.weekday > 5 ? 50 : 5; // Saturday is 6",
+            "// weekend burst\nt0 = time(\"2024-01-20T00:00:00Z\");\n$TargetLowPriorityNodes = \
+             t0.weekday > 5 ? 50 : 5; // Saturday is 6",
             "TD=10;TL=50;ND=requeue;t0=2024-01-20T00:00:00.000Z",
         ),
     ];
@@ -271,7 +290,8 @@ fn worked_examples_that_fail_change_nothing() {
         (
             4,
             B,
-            "q = avg($ActiveTasks.GetSample(TimeInterval_Minute * 5, 70)); $TargetDedicatedNodes = q;",
+            "q = avg($ActiveTasks.GetSample(TimeInterval_Minute * 5, 70)); $TargetDedicatedNodes \
+             = q;",
             InsufficientSampleData,
             "Line 1, Col 9: Insufficient data from data set: $ActiveTasks wanted 70%, received 30%",
         ),
@@ -282,8 +302,20 @@ fn worked_examples_that_fail_change_nothing() {
             InsufficientSampleData,
             "Line 1, Col 29: Insufficient data from data set: $CPUPercent wanted 10%, received 0%",
         ),
-        (16, C, "$TargetDedicatedNodes = $PendingTasks.GetSample(1);", FormulaEvaluation, "Line 1, Col 1: "),
-        (18, A, "v = [1, 2, 3] + [1, 2];", FormulaEvaluation, "Line 1, Col 5: vectors of 3 and 2 numbers"),
+        (
+            16,
+            C,
+            "$TargetDedicatedNodes = $PendingTasks.GetSample(1);",
+            FormulaEvaluation,
+            "Line 1, Col 1: ",
+        ),
+        (
+            18,
+            A,
+            "v = [1, 2, 3] + [1, 2];",
+            FormulaEvaluation,
+            "Line 1, Col 5: vectors of 3 and 2 numbers",
+        ),
         (30, A, "$TargetDedicatedNodes = [1, 2];", FormulaEvaluation, "Line 1, Col 1: "),
         (31, A, "$something", FormulaEvaluation, "Line 1, Col 1: `something` has no value yet"),
         (
@@ -297,7 +329,11 @@ fn worked_examples_that_fail_change_nothing() {
     for (number, fixture, formula, code, detail) in examples {
         let run = run(&fixture, formula);
         let error = run.error.unwrap_or_else(|| panic!("example {number} went well"));
-        assert_eq!((error.code, error.detail.get(..detail.len())), (code, Some(detail)), "example {number}");
+        assert_eq!(
+            (error.code, error.detail.get(..detail.len())),
+            (code, Some(detail)),
+            "example {number}"
+        );
         let Targets { dedicated, low_priority } = fixture.targets;
         assert_eq!(
             short(&run.results),
@@ -318,7 +354,10 @@ fn refused(formula: &str) -> String {
 #[test]
 fn what_is_no_formula_is_refused_with_its_place() {
     let missing = "$TargetDedicatedNodes = 5 $TargetLowPriorityNodes = 2";
-    assert_eq!(refused(missing), "Line 1, Col 27: `$TargetLowPriorityNodes` where a `;` was expected");
+    assert_eq!(
+        refused(missing),
+        "Line 1, Col 27: `$TargetLowPriorityNodes` where a `;` was expected"
+    );
     for (formula, place) in [
         ("x = 5 % 2", "Line 1, Col 7"),
         ("x = 1;\ny = (2", "Line 2, Col 7"),
@@ -354,33 +393,37 @@ fn a_pool_takes_less_than_a_trial() {
 fn length_and_number_of_statements_are_bounded() {
     let padded = |length: usize| format!("x=1//{}", "é".repeat(length - 5));
     assert!(Formula::parse(&padded(LENGTH_MAX)).is_ok());
-    assert_eq!(Formula::parse(&padded(LENGTH_MAX + 1)).unwrap_err(), SyntaxError::TooLong(LENGTH_MAX + 1));
+    assert_eq!(
+        Formula::parse(&padded(LENGTH_MAX + 1)).unwrap_err(),
+        SyntaxError::TooLong(LENGTH_MAX + 1)
+    );
     assert!(Formula::parse(&"x=1;".repeat(STATEMENTS_MAX)).is_ok());
     assert!(refused(&"x=1;".repeat(STATEMENTS_MAX + 1)).contains("more than 100 statements"));
 }
 
 #[test]
 fn only_what_decides_is_evaluated() {
-    let formula =
-        "a = 0 && nowhere; b = 1 || nowhere; c = 1 ? 2 : nowhere; d = 0 ? nowhere : 0 ? nowhere : 3;";
+    let formula = "a = 0 && nowhere; b = 1 || nowhere; c = 1 ? 2 : nowhere; d = 0 ? nowhere : 0 ? \
+                   nowhere : 3;";
     assert!(run(&A, formula).results.ends_with(";a=0;b=1;c=2;d=3"));
 }
 
 #[test]
 fn names_of_the_service_are_known_in_any_case_and_variables_are_not() {
-    let formula =
-        "$targetDedicatedNodes = AVG($ACTIVETASKS.getsample(timeinterval_minute * 5)); $x = 1; X = x + 1;";
+    let formula = "$targetDedicatedNodes = AVG($ACTIVETASKS.getsample(timeinterval_minute * 5)); \
+                   $x = 1; X = x + 1;";
     let run = run(&A, formula);
     assert_eq!((run.error, short(&run.results).as_str()), (None, "TD=40;TL=4;ND=requeue;X=2;$x=1"));
 }
 
 #[test]
 fn intervals_and_times_are_written_as_clients_read_them() {
-    let formula = "a = TimeInterval_Zero; b = 36 * TimeInterval_Hour; c = -1 * TimeInterval_Millisecond; \
-        d = TimeInterval_Day; e = time(\"Wed, 17 Jan 2024 11:55:00 GMT\"); f = time(\"2024-01-17\"); \
-        g = (e - f) / 2; h = 1 / 0; i = -0.0;";
-    let expected = "a=PT0S;b=P1DT12H;c=-PT0.001S;d=P1D;e=2024-01-17T11:55:00.000Z;f=2024-01-17T00:00:00.000Z;\
-        g=PT5H57M30S;h=Infinity;i=0";
+    let formula = "a = TimeInterval_Zero; b = 36 * TimeInterval_Hour; c = -1 * \
+                   TimeInterval_Millisecond; d = TimeInterval_Day; e = time(\"Wed, 17 Jan 2024 \
+                   11:55:00 GMT\"); f = time(\"2024-01-17\"); g = (e - f) / 2; h = 1 / 0; i = \
+                   -0.0;";
+    let expected = "a=PT0S;b=P1DT12H;c=-PT0.001S;d=P1D;e=2024-01-17T11:55:00.000Z;f=2024-01-17T00:\
+                    00:00.000Z;g=PT5H57M30S;h=Infinity;i=0";
     let run = run(&A, formula);
     assert_eq!((run.error, run.results.split_once("requeue;").unwrap().1), (None, expected));
     assert!(super::tests::run(&A, "x = time(\"2024-01-17T11:55:00.123456789Z\")").error.is_some());
@@ -396,9 +439,14 @@ fn the_work_of_a_run_is_bounded() {
     let large = format!("v = [1, 2];{}$TargetDedicatedNodes = v;", "v = vec(v, v);".repeat(15));
     let negated = format!("{large}{}", format!("x = {}v;", "-".repeat(50)).repeat(3));
     let of_target = format!("{large}{}", "x = $TargetDedicatedNodes;".repeat(80));
-    for (formula, fails) in [(&doubling, true), (&many, true), (&negated, true), (&of_target, true)] {
+    for (formula, fails) in [(&doubling, true), (&many, true), (&negated, true), (&of_target, true)]
+    {
         let error = run(&A, formula).error;
-        assert_eq!(error.is_some_and(|error| error.detail.contains("may compute")), fails, "{formula}");
+        assert_eq!(
+            error.is_some_and(|error| error.detail.contains("may compute")),
+            fails,
+            "{formula}"
+        );
     }
 }
 
@@ -431,8 +479,9 @@ fn neither_brackets_nor_rows_are_too_deep_for_the_stack() {
     assert!(refused(&nested(4_000)).contains("levels"));
     assert!(refused(&format!("x = {}1", "-".repeat(4_000))).contains("levels"));
     // Nested parentheses around chains of member accesses, as deep as the two can be combined.
-    let members =
-        |levels: usize| "(".repeat(levels) + "time()" + &format!("{})", ".b".repeat(60)).repeat(levels);
+    let members = |levels: usize| {
+        "(".repeat(levels) + "time()" + &format!("{})", ".b".repeat(60)).repeat(levels)
+    };
     assert!(run(&A, &format!("x = {}", members(60))).error.unwrap().detail.contains("has no `b`"));
     assert!(run(&A, &format!("x = 1{}", "+1".repeat(4_000))).results.ends_with("x=4001"));
     assert!(run(&A, &format!("x = {}7", "0?1:".repeat(2_000))).results.ends_with("x=7"));
@@ -442,7 +491,8 @@ fn neither_brackets_nor_rows_are_too_deep_for_the_stack() {
 fn samples_of_any_time_can_be_asked_for() {
     let far = "-1e30 * TimeInterval_Year";
     let formula = format!(
-        "a = len($ActiveTasks.GetSample({far}, {far}, 0)); b = $ActiveTasks.GetSamplePercent({far});"
+        "a = len($ActiveTasks.GetSample({far}, {far}, 0)); b = \
+         $ActiveTasks.GetSamplePercent({far});"
     );
     let run = run(&A, &formula);
     assert_eq!((run.error, run.results.split_once("requeue;").unwrap().1), (None, "a=0;b=0"));
@@ -452,8 +502,10 @@ fn samples_of_any_time_can_be_asked_for() {
 fn chance_is_the_seeds() {
     let draw = |seed| {
         let inputs = Inputs { now: NOW, targets: A.targets, samples: &A, seed };
-        let run = Formula::parse("a = rand(); b = rand(); $TargetDedicatedNodes = a < 1 && a >= 0 ? 1 : 0")
-            .unwrap();
+        let run = Formula::parse(
+            "a = rand(); b = rand(); $TargetDedicatedNodes = a < 1 && a >= 0 ? 1 : 0",
+        )
+        .unwrap();
         run.evaluate(&inputs)
     };
     assert_eq!(draw(1), draw(1));
@@ -462,7 +514,8 @@ fn chance_is_the_seeds() {
 }
 
 proptest! {
-    /// Any input gives a result that stays within the limits, and a second run gives the same result.
+    /// Any input gives a result that stays within the limits, and a second run gives the same
+    /// result.
     #[test]
     fn any_text_is_answered(parts in proptest::collection::vec(proptest::sample::select(vec![
         "x", "$x", "=", ";", "1", "2.5", "1e308", "(", ")", "[", "]", ",", "?", ":", "+", "-", "*", "/", "<", "==", "!",

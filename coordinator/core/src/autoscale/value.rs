@@ -31,7 +31,8 @@ impl Value {
         Value::Time(ticks(time))
     }
 
-    /// Converts a one-element vector to a number. Such a vector is accepted wherever a number is expected.
+    /// Converts a one-element vector to a number. Such a vector is accepted wherever a number is
+    /// expected.
     pub fn plain(self) -> Value {
         match self {
             Value::Vector(numbers) if numbers.len() == 1 => Value::Double(numbers[0]),
@@ -87,13 +88,16 @@ pub(super) fn civil(ticks: i64) -> Option<jiff::civil::DateTime> {
     Some(instant.to_zoned(jiff::tz::TimeZone::UTC).datetime())
 }
 
-/// Parses W3C-DTF, a date without a time, or RFC 1123. Rejects more than 7 fractional digits, the resolution of a tick.
+/// Parses W3C-DTF, a date without a time, or RFC 1123. Rejects more than 7 fractional digits, the
+/// resolution of a tick.
 pub(super) fn read_time(text: &str) -> Option<i64> {
     let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
     if fraction.bytes().take_while(u8::is_ascii_digit).count() > 7 {
         return None;
     }
-    let utc = |civil: jiff::civil::DateTime| Some(civil.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp());
+    let utc = |civil: jiff::civil::DateTime| {
+        Some(civil.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
+    };
     let instant = (text.parse::<jiff::Timestamp>().ok())
         .or_else(|| jiff::fmt::rfc2822::parse(text).ok().map(|zoned| zoned.timestamp()))
         .or_else(|| utc(text.trim_end_matches('Z').parse().ok()?))?;

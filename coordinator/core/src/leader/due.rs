@@ -1,4 +1,5 @@
-//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the next steps of long operations.
+//! Commands that the leader must propose on its own: for passed deadlines, due retries, and the
+//! next steps of long operations.
 
 use crate::state::command::Condition;
 use crate::state::keys::CLUSTER;
@@ -8,8 +9,9 @@ use lote_types::model::{AccountId, JobKey, Timestamp};
 /// Maximum number of retries in one command, and of other commands that one check returns.
 const TOGETHER_MAX: usize = 500;
 
-/// Returns the commands to propose now. Each [`Action::Continue`] runs one step of a long operation. The next step is due only after the
-/// previous step is applied, so that other commands can run in between.
+/// Returns the commands to propose now. Each [`Action::Continue`] runs one step of a long
+/// operation. The next step is due only after the previous step is applied, so that other commands
+/// can run in between.
 pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     let mut commands: Vec<(AccountId, Action)> =
         cluster.cursors().map(|cursor| (CLUSTER, Action::Continue { cursor })).collect();
@@ -20,7 +22,9 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
             break;
         }
         match deadline {
-            Deadline::JobWallClock(job) => commands.push((account_of(job), Action::JobExpire { job })),
+            Deadline::JobWallClock(job) => {
+                commands.push((account_of(job), Action::JobExpire { job }))
+            }
             Deadline::JobEmptyGrace(job) => {
                 commands.push((account_of(job), Action::JobCheckComplete { job }));
             }
@@ -34,7 +38,9 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
             Deadline::Drain(host) => commands.push((CLUSTER, Action::HostDrainDue { host })),
             Deadline::JobBegin(job) => commands.push((account_of(job), Action::JobBegin { job })),
             Deadline::Retry(task) => retries.push(task),
-            Deadline::Schedule(schedule) => commands.push((CLUSTER, Action::ScheduleCheck { schedule })),
+            Deadline::Schedule(schedule) => {
+                commands.push((CLUSTER, Action::ScheduleCheck { schedule }))
+            }
         }
     }
     if !retries.is_empty() {
@@ -43,8 +49,9 @@ pub fn commands(now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
     commands
 }
 
-/// Returns the deadlines that apply at this cluster version. Omits job start times before version 10: those versions do not clear a start
-/// time that has passed, so its deadline would enable the job again whenever a user puts the job on hold.
+/// Returns the deadlines that apply at this cluster version. Omits job start times before version
+/// 10: those versions do not clear a start time that has passed, so its deadline would enable the
+/// job again whenever a user puts the job on hold.
 fn deadlines(cluster: &Cluster) -> impl Iterator<Item = (Timestamp, Deadline)> {
     let starts_jobs = cluster.version() >= ClusterVersion::V10;
     cluster

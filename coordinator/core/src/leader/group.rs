@@ -11,7 +11,8 @@ use lote_types::model::{NodeKey, PoolKey, TaskKey};
 /// Maximum number of assignments in flight. Further assignments would only wait in a queue.
 const ASSIGNMENTS_MAX: usize = 8;
 
-/// Planning reads every machine, so the pause between plans grows with the pool: one millisecond per this many machines.
+/// Planning reads every machine, so the pause between plans grows with the pool: one millisecond
+/// per this many machines.
 const MACHINES_PER_PAUSE_MS: u64 = 50;
 
 /// The caller's next action.
@@ -19,8 +20,9 @@ const MACHINES_PER_PAUSE_MS: u64 = 50;
 pub enum Plan {
     /// Look up the large input files of these tasks, and pass them to [`Group::on_found`].
     LookUp(Vec<TaskKey>),
-    /// Carry out these decisions in order. After proposing a decision ([`Decision::command`]), call [`Group::on_answer`] whatever the
-    /// result. Hosts learn of the change through the state's events.
+    /// Carry out these decisions in order. After proposing a decision ([`Decision::command`]), call
+    /// [`Group::on_answer`] whatever the result. Hosts learn of the change through the state's
+    /// events.
     Do {
         decisions: Vec<Decision>,
         /// Whether the caller must call [`Group::on_look_again`] after [`Group::LOOK_AGAIN_MS`].
@@ -56,12 +58,14 @@ impl Group {
         }
     }
 
-    /// Notes that tasks may be dispatchable. Returns true if the caller must schedule [`Group::plan`], false if a plan is already due.
+    /// Notes that tasks may be dispatchable. Returns true if the caller must schedule
+    /// [`Group::plan`], false if a plan is already due.
     pub fn wake(&mut self) -> bool {
         !std::mem::replace(&mut self.is_plan_due, true)
     }
 
-    /// Returns how long the caller should delay a due plan, so that one plan handles many task completions.
+    /// Returns how long the caller should delay a due plan, so that one plan handles many task
+    /// completions.
     pub fn pause_ms(&self, now: Now) -> u64 {
         self.next_plan_ms.saturating_sub(now.ms)
     }
@@ -81,7 +85,8 @@ impl Group {
         self.dispatcher.on_node_gone(node);
     }
 
-    /// Plans the pool's next assignments. Returns `None` if the plan must wait for a pending answer, which will trigger a new plan.
+    /// Plans the pool's next assignments. Returns `None` if the plan must wait for a pending
+    /// answer, which will trigger a new plan.
     pub fn plan(&mut self, now: Now, cluster: &Cluster, holders: &impl Holders) -> Option<Plan> {
         self.is_plan_due = false;
         if self.assignments >= ASSIGNMENTS_MAX || self.is_looking_up {
@@ -95,7 +100,8 @@ impl Group {
         Some(self.decide(now, cluster, holders))
     }
 
-    /// Records the tasks' large input files. Tasks that arrived during the lookup do not delay the plan.
+    /// Records the tasks' large input files. Tasks that arrived during the lookup do not delay the
+    /// plan.
     pub fn on_found(
         &mut self,
         now: Now,
@@ -119,7 +125,8 @@ impl Group {
         Plan::Do { decisions, is_to_look_again }
     }
 
-    /// Notes that the timer for the next preemption check has fired. The caller must then call [`Group::wake`], as after each answer.
+    /// Notes that the timer for the next preemption check has fired. The caller must then call
+    /// [`Group::wake`], as after each answer.
     pub fn on_look_again(&mut self) {
         self.is_to_look_again = false;
     }

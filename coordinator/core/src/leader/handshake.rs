@@ -1,12 +1,16 @@
-//! The leader's side of the handshake with a connecting host, from the host's `Hello` message to the `Welcome` reply.
+//! The leader's side of the handshake with a connecting host, from the host's `Hello` message to
+//! the `Welcome` reply.
 //!
 //! 1. If the host is known, check that no other machine uses its identity.
-//! 2. Propose `HostJoined`. If the host has restarted, this requeues its old attempts, which may take further commands.
-//! 3. Resume the attempts that count as lost but still run, and compare the host's inventory with the state ([`Reconciliation`]).
+//! 2. Propose `HostJoined`. If the host has restarted, this requeues its old attempts, which may
+//!    take further commands.
+//! 3. Resume the attempts that count as lost but still run, and compare the host's inventory with
+//!    the state ([`Reconciliation`]).
 //! 4. End the attempts that the host no longer has.
 //!
-//! Before steps 2 and 4 the handshake checks that the host has not sent a newer `Hello`, which would make this inventory outdated.
-//! [`super::Hosts::on_welcomed`] then sends the decisions made between the comparison and the opening of the session.
+//! Before steps 2 and 4 the handshake checks that the host has not sent a newer `Hello`, which
+//! would make this inventory outdated. [`super::Hosts::on_welcomed`] then sends the decisions made
+//! between the comparison and the opening of the session.
 
 use super::returning::{Reconciliation, resumed, taken_back};
 use crate::state::{Action, Cluster, Outcome, Refusal, Reply, keys};
@@ -17,7 +21,8 @@ use std::collections::VecDeque;
 /// The next action for the caller of [`Handshake::next`].
 #[derive(Debug, PartialEq)]
 pub enum Request {
-    /// Call [`super::Hosts::on_hello`]. If that returns a session, ping it. Answer with [`Response::IsCopied`].
+    /// Call [`super::Hosts::on_hello`]. If that returns a session, ping it. Answer with
+    /// [`Response::IsCopied`].
     Probe { host: HostKey, boot: BootId },
     /// Call [`super::Hosts::is_newest`], and answer with [`Response::IsNewest`].
     CheckNewest { host: HostKey },
@@ -91,22 +96,30 @@ impl Handshake {
     /// Takes the answer to the previous request, and returns the next request.
     pub fn next(&mut self, now: Timestamp, cluster: &Cluster, response: Response) -> Request {
         match (std::mem::replace(&mut self.stage, Stage::Over), response) {
-            (Stage::New, Response::Begin) => match cluster.host_by_peer(&self.peer).map(|host| host.key) {
-                Some(host) => {
-                    self.enter(Stage::Probing(host), Request::Probe { host, boot: self.hello.boot })
+            (Stage::New, Response::Begin) => {
+                match cluster.host_by_peer(&self.peer).map(|host| host.key) {
+                    Some(host) => self.enter(
+                        Stage::Probing(host),
+                        Request::Probe { host, boot: self.hello.boot },
+                    ),
+                    None => self.join(),
                 }
-                None => self.join(),
-            },
+            }
             (Stage::Probing(_), Response::IsCopied(true)) => Request::Reject(Rejection::Copied),
             (Stage::Probing(host), Response::IsCopied(false)) => {
                 self.enter(Stage::Probed, Request::CheckNewest { host })
             }
             (_, Response::IsNewest(false)) => Request::Reject(Rejection::Replaced),
             (Stage::Probed, Response::IsNewest(true)) => self.join(),
-            (Stage::Joining, Response::Reply(Err(refusal))) => Request::Reject(Rejection::Refused(refusal)),
-            // Ignore refusals after `HostJoined`: they only mean that the change is already made or no longer needed.
+            (Stage::Joining, Response::Reply(Err(refusal))) => {
+                Request::Reject(Rejection::Refused(refusal))
+            }
+            // Ignore refusals after `HostJoined`: they only mean that the change is already made or
+            // no longer needed.
             (Stage::Joining, Response::Reply(Ok(Outcome::HostJoined(host))))
-            | (Stage::TakingBack(host), Response::Reply(_)) => self.take_back_or_resume(cluster, host),
+            | (Stage::TakingBack(host), Response::Reply(_)) => {
+                self.take_back_or_resume(cluster, host)
+            }
             (Stage::Resuming(host, commands), Response::Reply(_)) => {
                 self.resume_or_compare(cluster, host, commands)
             }
@@ -114,7 +127,9 @@ impl Handshake {
                 let commands = plan.settle(now, cluster).into();
                 self.settle(host, plan, commands)
             }
-            (Stage::Settling(host, plan, commands), Response::Reply(_)) => self.settle(host, plan, commands),
+            (Stage::Settling(host, plan, commands), Response::Reply(_)) => {
+                self.settle(host, plan, commands)
+            }
             _ => Request::Reject(Rejection::OutOfOrder),
         }
     }
@@ -140,7 +155,10 @@ impl Handshake {
 
     fn take_back_or_resume(&mut self, cluster: &Cluster, host: HostKey) -> Request {
         if let Some(action) = taken_back(cluster, host) {
-            return self.enter(Stage::TakingBack(host), Request::Propose { account: keys::CLUSTER, action });
+            return self.enter(
+                Stage::TakingBack(host),
+                Request::Propose { account: keys::CLUSTER, action },
+            );
         }
         self.resume_or_compare(cluster, host, resumed(cluster, host, &self.hello).into())
     }
@@ -152,7 +170,8 @@ impl Handshake {
         mut commands: VecDeque<(AccountId, Action)>,
     ) -> Request {
         if let Some((account, action)) = commands.pop_front() {
-            return self.enter(Stage::Resuming(host, commands), Request::Propose { account, action });
+            return self
+                .enter(Stage::Resuming(host, commands), Request::Propose { account, action });
         }
         let plan = Box::new(Reconciliation::of(cluster, host, &self.hello.attempts));
         self.enter(Stage::Compared(host, plan), Request::CheckNewest { host })
@@ -165,9 +184,8 @@ impl Handshake {
         mut commands: VecDeque<(AccountId, Action)>,
     ) -> Request {
         match commands.pop_front() {
-            Some((account, action)) => {
-                self.enter(Stage::Settling(host, plan, commands), Request::Propose { account, action })
-            }
+            Some((account, action)) => self
+                .enter(Stage::Settling(host, plan, commands), Request::Propose { account, action }),
             None => Request::Welcome { host, boot: self.hello.boot, plan },
         }
     }
@@ -202,13 +220,22 @@ mod tests {
             address: host.address.clone(),
             nodes: vec![node],
             attempts: attempts.iter().map(|attempt| (node, *attempt)).collect(),
-            machine: w.cluster.member(&host.peer).map(|member| member.machine.clone()).unwrap_or_default(),
+            machine: w
+                .cluster
+                .member(&host.peer)
+                .map(|member| member.machine.clone())
+                .unwrap_or_default(),
         };
         Handshake::new(host.peer.clone(), hello)
     }
 
     /// Runs a handshake to its end. `newest` holds the answers to the two `CheckNewest` requests.
-    fn finish(w: &mut World, mut handshake: Handshake, is_copied: bool, newest: [bool; 2]) -> Request {
+    fn finish(
+        w: &mut World,
+        mut handshake: Handshake,
+        is_copied: bool,
+        newest: [bool; 2],
+    ) -> Request {
         let mut response = Response::Begin;
         let mut newest = newest.into_iter();
         loop {
@@ -224,7 +251,9 @@ mod tests {
     #[test]
     fn a_host_keeps_what_it_holds_and_loses_the_rest_before_its_welcome() {
         let (mut w, node, attempt) = world();
-        for (held, place) in [(vec![attempt], TaskPlace::Running { node }), (vec![], TaskPlace::Ready)] {
+        for (held, place) in
+            [(vec![attempt], TaskPlace::Running { node }), (vec![], TaskPlace::Ready)]
+        {
             let handshake = handshake(&w, node, &held);
             let end = finish(&mut w, handshake, false, [true; 2]);
             let Request::Welcome { plan, .. } = end else { panic!("{end:?}") };

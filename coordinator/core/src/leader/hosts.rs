@@ -1,7 +1,9 @@
-//! The leader's view of joined hosts: their sessions, their leases, the messages sent to them, and the allocation of nodes.
+//! The leader's view of joined hosts: their sessions, their leases, the messages sent to them, and
+//! the allocation of nodes.
 //!
-//! The leader sends all messages for a host on the newest accepted session, and drops messages while the host has no session. That is safe:
-//! on reconnect the host sends its inventory (the attempts that it holds), which shows the leader which messages were missed.
+//! The leader sends all messages for a host on the newest accepted session, and drops messages
+//! while the host has no session. That is safe: on reconnect the host sends its inventory (the
+//! attempts that it holds), which shows the leader which messages were missed.
 
 use super::Now;
 use super::returning::unheard;
@@ -19,13 +21,15 @@ const LOOK_FOR_GONE_MS: u64 = 60_000;
 const LOOK_FOR_IDLE_MS: u64 = 1_000;
 /// Interval between checks for machines that can reboot now.
 const LOOK_FOR_REBOOTS_MS: u64 = 1_000;
-/// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself was frozen.
+/// Maximum time that one tick counts towards the wait for a silent host, in case the leader itself
+/// was frozen.
 const TICK_MAX_MS: u64 = 4 * super::TICK_MS;
-/// Maximum number of directories in one `Clean` message. With one message per directory, deleting a large job would
-/// overflow the session's queue.
+/// Maximum number of directories in one `Clean` message. With one message per directory, deleting a
+/// large job would overflow the session's queue.
 const CLEANED_MAX: usize = 256;
 
-/// An action for the caller to carry out, in the order returned. Sessions are identified by their number.
+/// An action for the caller to carry out, in the order returned. Sessions are identified by their
+/// number.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     Say {
@@ -53,7 +57,8 @@ pub enum Effect {
     End {
         session: u64,
     },
-    /// Tell the pool's dispatcher (`Group`) how many task slots this node wants filled in total; `None`: none until its host reconnects.
+    /// Tell the pool's dispatcher (`Group`) how many task slots this node wants filled in total;
+    /// `None`: none until its host reconnects.
     Level {
         pool: PoolKey,
         node: NodeKey,
@@ -65,12 +70,14 @@ pub enum Effect {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposal {
-    /// The host's lease expired, so its tasks are requeued. `is_again`: whether this repeats a proposal that was not accepted.
+    /// The host's lease expired, so its tasks are requeued. `is_again`: whether this repeats a
+    /// proposal that was not accepted.
     HostLost {
         host: HostKey,
         is_again: bool,
     },
-    /// Like `HostLost`, but the leader still waits for the tasks that are allowed to keep running without a lease.
+    /// Like `HostLost`, but the leader still waits for the tasks that are allowed to keep running
+    /// without a lease.
     LeaseExpired {
         host: HostKey,
         is_again: bool,
@@ -88,12 +95,15 @@ pub enum Proposal {
 }
 
 impl Proposal {
-    /// The commands to propose, in order. All belong to the cluster itself, not to a user's account.
+    /// The commands to propose, in order. All belong to the cluster itself, not to a user's
+    /// account.
     pub fn actions(&self) -> Vec<Action> {
         match self {
             Proposal::HostLost { host, .. } => vec![Action::HostLost { host: *host }],
             Proposal::LeaseExpired { host, .. } => vec![Action::LeaseExpired { host: *host }],
-            Proposal::LeaseSettled { revision } => vec![Action::LeaseSettled { revision: *revision }],
+            Proposal::LeaseSettled { revision } => {
+                vec![Action::LeaseSettled { revision: *revision }]
+            }
             Proposal::HostUnknown { host } => vec![Action::HostUnknown { host: *host }],
             Proposal::RebootDue { host } => vec![Action::HostRebootDue { host: *host }],
             Proposal::Allocate(allocations) => allocations.iter().map(Allocation::action).collect(),
@@ -101,11 +111,13 @@ impl Proposal {
     }
 }
 
-/// A host whose connection the leader has accepted, with the nodes and attempts listed in the `Welcome` message.
+/// A host whose connection the leader has accepted, with the nodes and attempts listed in the
+/// `Welcome` message.
 #[derive(Debug)]
 pub struct WelcomedHost {
     pub host: HostKey,
-    /// The session number. It is greater than the numbers of the host's earlier, abandoned sessions.
+    /// The session number. It is greater than the numbers of the host's earlier, abandoned
+    /// sessions.
     pub session: u64,
     pub boot: BootId,
     /// The lease length that was sent to the host in the `Welcome` message.
@@ -131,7 +143,8 @@ pub struct HostSessionStatus {
 struct Session {
     number: u64,
     boot: BootId,
-    /// Attempts that the host had or was sent when the session began. Older events must not launch them again.
+    /// Attempts that the host had or was sent when the session began. Older events must not launch
+    /// them again.
     known: BTreeSet<AttemptRef>,
 }
 
@@ -148,11 +161,14 @@ pub struct Hosts {
     arrived: BTreeMap<HostKey, u64>,
     /// Total slots that each node asked for. Covers only hosts that have a session.
     levels: BTreeMap<NodeKey, u32>,
-    /// Hosts for which `HostUnknown` was proposed because they have not connected to this leader in this term.
+    /// Hosts for which `HostUnknown` was proposed because they have not connected to this leader in
+    /// this term.
     unknown: BTreeSet<HostKey>,
-    /// Lost hosts whose `HostLost` is not applied yet; the value is true while that proposal is in flight.
+    /// Lost hosts whose `HostLost` is not applied yet; the value is true while that proposal is in
+    /// flight.
     losing: BTreeMap<HostKey, bool>,
-    /// How long this leader has waited for each host since the host's `LeaseExpired` was applied, which proved that a quorum works.
+    /// How long this leader has waited for each host since the host's `LeaseExpired` was applied,
+    /// which proved that a quorum works.
     waited_ms: BTreeMap<HostKey, u64>,
     ticked_ms: u64,
     /// The lease length in the coordinator's settings.
@@ -197,25 +213,31 @@ impl Hosts {
             (terms.longest_ms > terms.lease_ms).then(|| now.ms + lost_after_ms(terms.longest_ms));
     }
 
-    /// Applies a changed lease setting. Closes all sessions, because a host learns the lease length from the `Welcome`
-    /// message of a new session.
+    /// Applies a changed lease setting. Closes all sessions, because a host learns the lease length
+    /// from the `Welcome` message of a new session.
     fn follow_lease(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let terms = cluster.lease_terms(self.configured_ms);
         if terms.revision != self.revision {
             self.adopt_lease(now, terms);
-            return self.sessions.values().map(|open| Effect::End { session: open.number }).collect();
+            return self
+                .sessions
+                .values()
+                .map(|open| Effect::End { session: open.number })
+                .collect();
         }
         let is_settled = self.settled_ms.take_if(|settled_ms| *settled_ms <= now.ms).is_some();
         Vec::from_iter(
-            is_settled.then_some(Effect::Propose(Proposal::LeaseSettled { revision: self.revision })),
+            is_settled
+                .then_some(Effect::Propose(Proposal::LeaseSettled { revision: self.revision })),
         )
     }
 
     // ---- hosts connecting and disconnecting ----
 
-    /// Handles a known host's `Hello`. Renews the lease so that it cannot expire during the handshake: a `HostLost` after `HostJoined`
-    /// would requeue attempts that the host still runs. Returns the host's open session if that session has another boot id. If that
-    /// session still responds, two machines share one identity, and the caller must reject the new one.
+    /// Handles a known host's `Hello`. Renews the lease so that it cannot expire during the
+    /// handshake: a `HostLost` after `HostJoined` would requeue attempts that the host still runs.
+    /// Returns the host's open session if that session has another boot id. If that session still
+    /// responds, two machines share one identity, and the caller must reject the new one.
     pub fn on_hello(&mut self, now: Now, host: HostKey, session: u64, boot: BootId) -> Option<u64> {
         self.leases.renew(host, now.ms, now.ms);
         self.waited_ms.remove(&host);
@@ -223,17 +245,24 @@ impl Hosts {
         self.sessions.get(&host).filter(|open| open.boot != boot).map(|open| open.number)
     }
 
-    /// Returns whether `session` is the newest on which the host sent `Hello`, and records the session if the host was not known yet. Call
-    /// it before proposing `HostJoined`, and again after comparing the host's inventory. By then the host may have restarted or received
-    /// new tasks; the old inventory lacks those tasks, but they must not count as lost.
+    /// Returns whether `session` is the newest on which the host sent `Hello`, and records the
+    /// session if the host was not known yet. Call it before proposing `HostJoined`, and again
+    /// after comparing the host's inventory. By then the host may have restarted or received new
+    /// tasks; the old inventory lacks those tasks, but they must not count as lost.
     pub fn is_newest(&mut self, host: HostKey, session: u64) -> bool {
         let newest = self.arrived.entry(host).or_insert(session);
         *newest = session.max(*newest);
         *newest == session
     }
 
-    /// Makes the newly accepted session the host's current one, and sends the host everything that it has missed since its `Hello`.
-    pub fn on_welcomed(&mut self, now: Now, cluster: &Cluster, welcomed: WelcomedHost) -> Vec<Effect> {
+    /// Makes the newly accepted session the host's current one, and sends the host everything that
+    /// it has missed since its `Hello`.
+    pub fn on_welcomed(
+        &mut self,
+        now: Now,
+        cluster: &Cluster,
+        welcomed: WelcomedHost,
+    ) -> Vec<Effect> {
         let WelcomedHost { host, session, boot, lease_ms, nodes, attempts: mut known } = welcomed;
         let mut effects = self.follow_lease(now, cluster);
         if lease_ms != self.leases.lease_ms()
@@ -248,11 +277,14 @@ impl Hosts {
         effects.extend(unheard.into_iter().map(|message| Effect::Say { session, message }));
         for node in cluster.nodes_on_host(host).map(|node| node.key) {
             // Attempts assigned to the node since the inventory have not been sent yet.
-            let unsent =
-                cluster.attempts_on(node).filter(|held| !held.started && !known.contains(&held.attempt));
-            let (ending, attempts): (Vec<_>, Vec<_>) = unsent.partition(|held| held.ending.is_some());
+            let unsent = cluster
+                .attempts_on(node)
+                .filter(|held| !held.started && !known.contains(&held.attempt));
+            let (ending, attempts): (Vec<_>, Vec<_>) =
+                unsent.partition(|held| held.ending.is_some());
             if !ending.is_empty() {
-                // Force a reconnect: the next inventory will show that the host does not have the ending attempts.
+                // Force a reconnect: the next inventory will show that the host does not have the
+                // ending attempts.
                 effects.push(Effect::End { session });
             }
             let attempts: Vec<AttemptRef> = attempts.into_iter().map(|held| held.attempt).collect();
@@ -270,7 +302,8 @@ impl Hosts {
             if nodes.contains(&node.key) || cluster.node_wants_revoke(node.key) {
                 effects.extend(self.order(cluster, node.key));
             } else if node.leaving.is_none() {
-                // The node was granted after the `Welcome` message was built. A duplicate grant is harmless, as the host knows its nodes.
+                // The node was granted after the `Welcome` message was built. A duplicate grant is
+                // harmless, as the host knows its nodes.
                 effects.push(Effect::Grant { session, node: node.key });
             }
         }
@@ -278,8 +311,14 @@ impl Hosts {
         effects
     }
 
-    /// Handles a closed session. If it was the host's current session, marks the host as unknown until it reconnects or its lease expires.
-    pub fn on_session_over(&mut self, cluster: &Cluster, host: HostKey, session: u64) -> Vec<Effect> {
+    /// Handles a closed session. If it was the host's current session, marks the host as unknown
+    /// until it reconnects or its lease expires.
+    pub fn on_session_over(
+        &mut self,
+        cluster: &Cluster,
+        host: HostKey,
+        session: u64,
+    ) -> Vec<Effect> {
         if self.sessions.get(&host).is_none_or(|open| open.number != session) {
             return Vec::new();
         }
@@ -288,23 +327,34 @@ impl Hosts {
         effects
     }
 
-    /// Renews a host's lease on a ping. `quorum_ms` is when the last heartbeat that a quorum answered was sent. Returns the lease length in
-    /// milliseconds, or `None` if no lease is granted.
-    pub fn on_ping(&mut self, now: Now, host: HostKey, session: u64, quorum_ms: u64) -> Option<u64> {
+    /// Renews a host's lease on a ping. `quorum_ms` is when the last heartbeat that a quorum
+    /// answered was sent. Returns the lease length in milliseconds, or `None` if no lease is
+    /// granted.
+    pub fn on_ping(
+        &mut self,
+        now: Now,
+        host: HostKey,
+        session: u64,
+        quorum_ms: u64,
+    ) -> Option<u64> {
         self.sessions.get(&host).filter(|open| open.number == session)?;
         self.leases.renew(host, now.ms, quorum_ms)
     }
 
-    /// Runs the periodic check: proposes to mark silent hosts as unknown and hosts with expired leases as lost, and
-    /// runs the allocator if due.
+    /// Runs the periodic check: proposes to mark silent hosts as unknown and hosts with expired
+    /// leases as lost, and runs the allocator if due.
     pub fn on_tick(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let mut effects = self.follow_lease(now, cluster);
         // A frozen leader cannot hear hosts, so that time must not count as their silence.
         let passed_ms =
             now.ms.saturating_sub(std::mem::replace(&mut self.ticked_ms, now.ms)).min(TICK_MAX_MS);
-        // Set the status of hosts to unknown if they had a session with the previous leader and have not connected to this leader.
+        // Set the status of hosts to unknown if they had a session with the previous leader and
+        // have not connected to this leader.
         for host in self.leases.silent(now.ms) {
-            if is_joined(cluster, host) && !self.sessions.contains_key(&host) && self.unknown.insert(host) {
+            if is_joined(cluster, host)
+                && !self.sessions.contains_key(&host)
+                && self.unknown.insert(host)
+            {
                 effects.push(Effect::Propose(Proposal::HostUnknown { host }));
             }
         }
@@ -313,17 +363,20 @@ impl Hosts {
         self.waited_ms.retain(|host, _| lost.contains(host));
         self.waited_ms.values_mut().for_each(|waited_ms| *waited_ms += passed_ms);
         for host in lost {
-            effects.extend(self.sessions.get(&host).map(|open| Effect::End { session: open.number }));
+            effects
+                .extend(self.sessions.get(&host).map(|open| Effect::End { session: open.number }));
             effects.extend(self.forget(cluster, host));
             let waited_ms = self.waited_ms.get(&host);
-            let left_ms =
-                cluster.wait_for_host_ms(host).map(|wait_ms| wait_ms.saturating_sub(self.leases.lease_ms()));
+            let left_ms = cluster
+                .wait_for_host_ms(host)
+                .map(|wait_ms| wait_ms.saturating_sub(self.leases.lease_ms()));
             if waited_ms.zip(left_ms).is_some_and(|(waited_ms, left_ms)| *waited_ms < left_ms) {
                 continue;
             }
             let is_to_wait = waited_ms.is_none() && left_ms.is_some();
-            // Keep the expired lease until `HostLost` is applied, so that a failed proposal (full disk, lost quorum) is retried. Otherwise
-            // the host's tasks would count as running for ever.
+            // Keep the expired lease until `HostLost` is applied, so that a failed proposal (full
+            // disk, lost quorum) is retried. Otherwise the host's tasks would count as running for
+            // ever.
             let before = self.losing.insert(host, true);
             if before != Some(true) {
                 let is_again = before.is_some();
@@ -334,7 +387,8 @@ impl Hosts {
                 }));
             }
         }
-        let is_due = |every_ms: u64| self.looked_ms.is_none_or(|looked_ms| now.ms >= looked_ms + every_ms);
+        let is_due =
+            |every_ms: u64| self.looked_ms.is_none_or(|looked_ms| now.ms >= looked_ms + every_ms);
         if is_due(LOOK_FOR_GONE_MS) || (is_due(LOOK_FOR_IDLE_MS) && is_any_without_nodes(cluster)) {
             self.looked_ms = Some(now.ms);
             effects.extend(self.allocate(now, cluster));
@@ -386,25 +440,30 @@ impl Hosts {
                 self.waited_ms.insert(*host, 0);
                 self.end_unless_joined(cluster, *host).into_iter().collect()
             }
-            // Do not retry a failed proposal: the only cost is that the next leader waits longer than necessary.
+            // Do not retry a failed proposal: the only cost is that the next leader waits longer
+            // than necessary.
             Proposal::LeaseSettled { .. } => Vec::new(),
             // A later tick proposes it again if necessary.
             Proposal::RebootDue { .. } => Vec::new(),
             Proposal::HostLost { host, .. } => {
                 self.losing.remove(host);
-                // Remove the lease only if it is still expired: the host may have reconnected by now.
+                // Remove the lease only if it is still expired: the host may have reconnected by
+                // now.
                 if self.leases.lost(now.ms).contains(host) {
                     self.leases.remove(*host);
                 }
                 Vec::new()
             }
-            // The host may have reconnected by now, so that its `HostJoined` was applied before this `HostUnknown`. Closing the session
-            // makes the host join again.
-            Proposal::HostUnknown { host } => self.end_unless_joined(cluster, *host).into_iter().collect(),
+            // The host may have reconnected by now, so that its `HostJoined` was applied before
+            // this `HostUnknown`. Closing the session makes the host join again.
+            Proposal::HostUnknown { host } => {
+                self.end_unless_joined(cluster, *host).into_iter().collect()
+            }
             Proposal::Allocate(allocations) => {
                 allocations.iter().for_each(|allocation| self.allocator.on_answer(allocation));
                 self.is_allocating = false;
-                // These allocations may make room for more, so run the allocator again until it decides nothing.
+                // These allocations may make room for more, so run the allocator again until it
+                // decides nothing.
                 self.allocate(now, cluster).into_iter().collect()
             }
         }
@@ -418,7 +477,8 @@ impl Hosts {
     /// Drops the host's session and cancels its nodes' requests for tasks, until it reconnects.
     fn forget(&mut self, cluster: &Cluster, host: HostKey) -> Vec<Effect> {
         self.sessions.remove(&host);
-        let nodes = cluster.nodes_on_host(host).filter(|node| self.levels.remove(&node.key).is_some());
+        let nodes =
+            cluster.nodes_on_host(host).filter(|node| self.levels.remove(&node.key).is_some());
         nodes.map(|node| Effect::Level { pool: node.pool, node: node.key, slots: None }).collect()
     }
 
@@ -432,7 +492,8 @@ impl Hosts {
         for event in events {
             match event {
                 Event::Kill { node, attempt, reason } => {
-                    let message = LeaderMessage::Kill { node: *node, attempt: *attempt, reason: *reason };
+                    let message =
+                        LeaderMessage::Kill { node: *node, attempt: *attempt, reason: *reason };
                     effects.extend(self.tell(cluster, *node, message));
                 }
                 Event::Recall { node, attempt } => {
@@ -461,23 +522,31 @@ impl Hosts {
                     let message = LeaderMessage::Limits { node, attempt, retention_ms, last_try };
                     effects.extend(self.tell(cluster, node, message));
                 }
-                Event::Clean { node, directory } => cleaned.entry(*node).or_default().push(directory.clone()),
-                Event::Launch { node, attempts } => effects.extend(self.launch(cluster, *node, attempts)),
+                Event::Clean { node, directory } => {
+                    cleaned.entry(*node).or_default().push(directory.clone())
+                }
+                Event::Launch { node, attempts } => {
+                    effects.extend(self.launch(cluster, *node, attempts))
+                }
                 Event::NodeGranted(node) => {
                     let grant = |session| Effect::Grant { session, node: *node };
                     effects.extend(self.session_of(cluster, *node).map(grant));
                 }
                 Event::NodeLeaving(node) => effects.extend(self.order(cluster, *node)),
-                Event::PoolAdded(_) | Event::PoolChanged(_) | Event::PoolRemoved(_) | Event::HostsChanged => {
-                    is_to_allocate = true
-                }
+                Event::PoolAdded(_)
+                | Event::PoolChanged(_)
+                | Event::PoolRemoved(_)
+                | Event::HostsChanged => is_to_allocate = true,
                 _ => {}
             }
         }
         for (node, directories) in cleaned {
-            let clean = |some: &[TaskDirectory]| LeaderMessage::Clean { node, directories: some.to_vec() };
+            let clean =
+                |some: &[TaskDirectory]| LeaderMessage::Clean { node, directories: some.to_vec() };
             effects.extend(
-                directories.chunks(CLEANED_MAX).filter_map(|some| self.tell(cluster, node, clean(some))),
+                directories
+                    .chunks(CLEANED_MAX)
+                    .filter_map(|some| self.tell(cluster, node, clean(some))),
             );
         }
         if is_to_allocate {
@@ -486,7 +555,8 @@ impl Hosts {
         effects
     }
 
-    /// Closes all sessions after too many events were missed, so that every host reconnects and sends its inventory.
+    /// Closes all sessions after too many events were missed, so that every host reconnects and
+    /// sends its inventory.
     pub fn on_events_missed(&mut self, now: Now, cluster: &Cluster) -> Vec<Effect> {
         let mut effects: Vec<Effect> =
             self.sessions.values().map(|open| Effect::End { session: open.number }).collect();
@@ -494,7 +564,8 @@ impl Hosts {
         effects
     }
 
-    /// Returns the effect that sends `message` to the node's host; `None` if the host has no session.
+    /// Returns the effect that sends `message` to the node's host; `None` if the host has no
+    /// session.
     pub fn tell(&self, cluster: &Cluster, node: NodeKey, message: LeaderMessage) -> Option<Effect> {
         self.session_of(cluster, node).map(|session| Effect::Say { session, message })
     }
@@ -505,34 +576,48 @@ impl Hosts {
 
     fn launch(&self, cluster: &Cluster, node: NodeKey, attempts: &[AttemptRef]) -> Option<Effect> {
         let open = self.sessions.get(&cluster.node(node)?.host)?;
-        // Skip attempts that were already sent. They could run twice, because the host forgets attempts that have ended.
+        // Skip attempts that were already sent. They could run twice, because the host forgets
+        // attempts that have ended.
         let attempts = attempts.iter().filter(|attempt| !open.known.contains(attempt));
         let attempts: Vec<AttemptRef> = attempts.copied().collect();
         (!attempts.is_empty()).then_some(Effect::Launch { session: open.number, node, attempts })
     }
 
-    /// Returns the node's pending order, if any: revoke (the host wipes the node and reports it gone) or reboot (the host confirms it).
+    /// Returns the node's pending order, if any: revoke (the host wipes the node and reports it
+    /// gone) or reboot (the host confirms it).
     fn order(&self, cluster: &Cluster, node: NodeKey) -> Option<Effect> {
         let session = self.session_of(cluster, node)?;
         match cluster.node_order(node)? {
-            NodeOrder::Revoke => Some(Effect::Say { session, message: LeaderMessage::Revoke(node) }),
+            NodeOrder::Revoke => {
+                Some(Effect::Say { session, message: LeaderMessage::Revoke(node) })
+            }
             NodeOrder::Reboot { asked } => Some(Effect::Reboot { session, node, asked }),
         }
     }
 
     // ---- nodes' requests for tasks, and allocation ----
 
-    /// Records how many task slots a node wants filled in total, and forwards the request to its pool's dispatcher.
-    pub fn on_ask(&mut self, cluster: &Cluster, host: HostKey, node: NodeKey, slots: u32) -> Option<Effect> {
+    /// Records how many task slots a node wants filled in total, and forwards the request to its
+    /// pool's dispatcher.
+    pub fn on_ask(
+        &mut self,
+        cluster: &Cluster,
+        host: HostKey,
+        node: NodeKey,
+        slots: u32,
+    ) -> Option<Effect> {
         self.sessions.get(&host)?;
         let pool = cluster.node(node).filter(|record| record.host == host)?.pool;
         self.levels.insert(node, slots);
         Some(Effect::Level { pool, node, slots: Some(slots) })
     }
 
-    /// Returns the current slot requests of a pool's nodes, to initialise a new dispatcher (`Group`) for that pool.
+    /// Returns the current slot requests of a pool's nodes, to initialise a new dispatcher
+    /// (`Group`) for that pool.
     pub fn levels_of(&self, cluster: &Cluster, pool: PoolKey) -> Vec<Effect> {
-        let level = |node: NodeKey| Some(Effect::Level { pool, node, slots: Some(*self.levels.get(&node)?) });
+        let level = |node: NodeKey| {
+            Some(Effect::Level { pool, node, slots: Some(*self.levels.get(&node)?) })
+        };
         cluster.nodes_of(pool, None).filter_map(|node| level(node.key)).collect()
     }
 
@@ -547,12 +632,13 @@ impl Hosts {
     }
 
     pub fn facts(&self, now: Now) -> Vec<HostSessionStatus> {
-        let facts = self.leases.facts(now.ms).map(|(host, silent_ms, lost_in_ms)| HostSessionStatus {
-            host: host.0,
-            session: self.sessions.get(&host).map(|open| open.number),
-            silent_ms,
-            lost_in_ms,
-        });
+        let facts =
+            self.leases.facts(now.ms).map(|(host, silent_ms, lost_in_ms)| HostSessionStatus {
+                host: host.0,
+                session: self.sessions.get(&host).map(|open| open.number),
+                silent_ms,
+                lost_in_ms,
+            });
         facts.collect()
     }
 }

@@ -2,17 +2,21 @@
 
 use crate::state::members::history::REPORTED_NAME_MAX;
 use crate::state::{Action, Cluster, ClusterVersion, keys};
-use lote_types::model::{AccountId, AttemptFacts, BootReport, HookReport, HostKey, NodeKey, Timestamp};
+use lote_types::model::{
+    AccountId, AttemptFacts, BootReport, HookReport, HostKey, NodeKey, Timestamp,
+};
 use lote_types::protocol::host::{HostMessage, LeaderMessage};
 use lote_types::spec::process::PROCESS_PROTOCOL;
 use lote_types::spec::slurm::steps;
 use lote_types::versions::host::FactList;
 use lote_types::words::printable;
 
-/// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report touches a few per attempt.
+/// Maximum number of attempts in one command. A command touches at most 1 000 records, and a report
+/// touches a few per attempt.
 pub(super) const ATTEMPTS_PER_COMMAND: usize = 300;
 
-/// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all attempts fit into one command.
+/// Size limit in bytes for an attempt's raw JSON details (`others`), so that the details of all
+/// attempts fit into one command.
 const RESULT_BYTES_MAX: usize = 600;
 /// Size limit for details that list a job's steps. Such details get a command of their own.
 const LARGE_RESULT_BYTES_MAX: usize = RESULT_BYTES_MAX + steps::REPORTED_BYTES_MAX as usize;
@@ -22,7 +26,8 @@ const LARGE_RESULT_BYTES_MAX: usize = RESULT_BYTES_MAX + steps::REPORTED_BYTES_M
 pub enum MessageHandling {
     /// Ignore the message: it is irrelevant or outdated.
     Nothing,
-    /// Propose these actions in order. Acknowledge the message to the host once all of them are durable or permanently refused.
+    /// Propose these actions in order. Acknowledge the message to the host once all of them are
+    /// durable or permanently refused.
     Propose { account: AccountId, actions: Vec<Action> },
     /// Pass the request to [`super::Hosts::on_ask`].
     Asks { node: NodeKey, slots: u32 },
@@ -37,7 +42,9 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
     }
     let knows_faults = cluster.version() >= ClusterVersion::V11;
     let (node, actions) = match if knows_faults { message } else { message.without_causes() } {
-        HostMessage::Failed { reason } => return for_cluster(lasting_drain(cluster, host, &reason)),
+        HostMessage::Failed { reason } => {
+            return for_cluster(lasting_drain(cluster, host, &reason));
+        }
         HostMessage::Hook(report) => return for_cluster(of_hook(cluster, host, report)),
         HostMessage::Boot(report) => return for_cluster(of_boot(cluster, host, report)),
         HostMessage::Ask { node, slots } => return MessageHandling::Asks { node, slots },
@@ -66,8 +73,8 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 actions: vec![Action::HostLoad { host, load }],
             };
         }
-        // A task that is missing from the cluster state has been deleted. The state is up to date, because the host's `HostJoined` was
-        // applied in this term.
+        // A task that is missing from the cluster state has been deleted. The state is up to date,
+        // because the host's `HostJoined` was applied in this term.
         HostMessage::Kept { node, tasks } => {
             let tasks = cluster.leftovers(host, node, &tasks);
             return if tasks.is_empty() {
@@ -76,14 +83,16 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 MessageHandling::Answer(LeaderMessage::Forget { node, tasks })
             };
         }
-        // Do not answer before cluster version 10: the worker may be rolled back to a release that cannot read packed job directories.
+        // Do not answer before cluster version 10: the worker may be rolled back to a release that
+        // cannot read packed job directories.
         HostMessage::HaveJobsEnded { .. } if cluster.version() < ClusterVersion::V10 => {
             return MessageHandling::Nothing;
         }
         HostMessage::HaveJobsEnded { node, mut jobs } => {
             jobs.retain(|job| cluster.has_job_ended(host, node, job));
-            let is_of_slurm =
-                |id: &str| cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some());
+            let is_of_slurm = |id: &str| {
+                cluster.job_on_node(node, id).is_some_and(|job| job.spec.slurm.is_some())
+            };
             let is_new = cluster.host_speaks(host, PROCESS_PROTOCOL);
             let of_slurm: Vec<_> =
                 jobs.iter().filter(|_| is_new).filter(|id| is_of_slurm(id)).cloned().collect();
@@ -112,11 +121,18 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
                 FactList::split(&attempts).into_iter().map(Vec::from).collect()
             } else {
                 let is_small = |(_, facts): &(_, AttemptFacts)| {
-                    facts.others.as_ref().is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
+                    facts
+                        .others
+                        .as_ref()
+                        .is_none_or(|others| others.as_str().len() <= RESULT_BYTES_MAX)
                 };
-                attempts.chunk_by(|one, next| is_small(one) && is_small(next)).map(<[_]>::to_vec).collect()
+                attempts
+                    .chunk_by(|one, next| is_small(one) && is_small(next))
+                    .map(<[_]>::to_vec)
+                    .collect()
             };
-            let actions = lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
+            let actions =
+                lists.iter().flat_map(|list| parts(list, |attempts| Action::Facts { attempts }));
             (node, actions.filter(|action| action.since() <= cluster.version()).collect())
         }
         HostMessage::Node { node, phase, start_task, errors } => {
@@ -133,7 +149,9 @@ pub fn meaning(cluster: &Cluster, host: HostKey, message: HostMessage) -> Messag
     };
     // Ignore reports about nodes that do not (or no longer) belong to this host.
     match cluster.node(node).filter(|record| record.host == host) {
-        Some(record) if !actions.is_empty() => MessageHandling::Propose { account: record.account, actions },
+        Some(record) if !actions.is_empty() => {
+            MessageHandling::Propose { account: record.account, actions }
+        }
         _ => MessageHandling::Nothing,
     }
 }
@@ -145,7 +163,8 @@ fn for_cluster(action: Option<Action>) -> MessageHandling {
     }
 }
 
-/// The action that drains a host until an operator resumes it. Below cluster version 11 a drain has no reason.
+/// The action that drains a host until an operator resumes it. Below cluster version 11 a drain has
+/// no reason.
 fn lasting_drain(cluster: &Cluster, host: HostKey, reason: &str) -> Option<Action> {
     if cluster.stays_drained(host) {
         return None;
@@ -163,7 +182,8 @@ fn of_hook(cluster: &Cluster, host: HostKey, mut report: HookReport) -> Option<A
     if cluster.version() < ClusterVersion::V12 {
         return lasting_drain(cluster, host, report.failure()?);
     }
-    if let HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } = &mut report {
+    if let HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } = &mut report
+    {
         *reason = one_line(reason);
     }
     cluster.is_news(host, &report).then_some(Action::HostHook { host, report })
@@ -202,8 +222,13 @@ mod tests {
         }
         let jobs = ["active", "ending", "ended", "deleted"].map(Into::into).to_vec();
         let question = HostMessage::HaveJobsEnded { node, jobs };
-        let answer = LeaderMessage::JobsEnded { node, jobs: vec!["ended".into(), "deleted".into()] };
+        let answer =
+            LeaderMessage::JobsEnded { node, jobs: vec!["ended".into(), "deleted".into()] };
         assert_eq!(meaning(&w.cluster, host, question.clone()), MessageHandling::Answer(answer));
-        assert_eq!(meaning(&w.cluster, host.next(), question), MessageHandling::Nothing, "not its node");
+        assert_eq!(
+            meaning(&w.cluster, host.next(), question),
+            MessageHandling::Nothing,
+            "not its node"
+        );
     }
 }

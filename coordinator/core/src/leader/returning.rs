@@ -1,7 +1,7 @@
 //! Compares the inventory of a reconnecting host with the replicated state.
 //!
-//! The host reports the attempts that it holds, and the cluster state records which attempts the host should hold. The differences cover
-//! all messages that were lost in either direction:
+//! The host reports the attempts that it holds, and the cluster state records which attempts the
+//! host should hold. The differences cover all messages that were lost in either direction:
 //!
 //! | the run in the state | is in the inventory | is missing there |
 //! | --- | --- | --- |
@@ -19,15 +19,17 @@ use lote_types::model::{AccountId, AttemptOutcome, AttemptRef, HostKey, NodeKey,
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, Hello, KillReason, LeaderMessage};
 use std::collections::BTreeSet;
 
-/// Returns the next `Continue` command that takes back attempts from the host's nodes, or `None` when all are taken back. Propose these
-/// commands before comparing the inventory: the state works in batches, and the remaining attempts must not be resent to the node.
+/// Returns the next `Continue` command that takes back attempts from the host's nodes, or `None`
+/// when all are taken back. Propose these commands before comparing the inventory: the state works
+/// in batches, and the remaining attempts must not be resent to the node.
 pub(super) fn taken_back(cluster: &Cluster, host: HostKey) -> Option<Action> {
     let mut nodes = cluster.nodes_on_host(host).map(|node| CursorKey::Node(node.key));
     let cursor = nodes.find(|cursor| cluster.has_cursor(*cursor))?;
     Some(Action::Continue { cursor })
 }
 
-/// Returns the commands that resume attempts which the host still holds although the cluster state has recorded them as lost.
+/// Returns the commands that resume attempts which the host still holds although the cluster state
+/// has recorded them as lost.
 pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(AccountId, Action)> {
     let mut commands = Vec::new();
     for node in cluster.nodes_on_host(host) {
@@ -41,7 +43,8 @@ pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(A
             boot: hello.boot,
             attempts: part.to_vec(),
         };
-        commands.extend(attempts.chunks(ATTEMPTS_PER_COMMAND).map(|part| (node.account, resume(part))));
+        commands
+            .extend(attempts.chunks(ATTEMPTS_PER_COMMAND).map(|part| (node.account, resume(part))));
     }
     commands
 }
@@ -51,7 +54,8 @@ pub(super) fn resumed(cluster: &Cluster, host: HostKey, hello: &Hello) -> Vec<(A
 pub enum MissingEnd {
     /// The attempt was recalled before it started; record it as recalled.
     Recalled,
-    /// The leader had ordered the attempt to be killed, or must not send it again; record it as killed.
+    /// The leader had ordered the attempt to be killed, or must not send it again; record it as
+    /// killed.
     Killed,
     /// The attempt had started and has disappeared; record it as lost.
     Lost,
@@ -64,10 +68,11 @@ pub struct Reconciliation {
     pub nodes: Vec<NodeKey>,
     /// Attempts in the inventory that are still valid.
     pub keep: Vec<AttemptRef>,
-    /// Attempts assigned to the host that it never received. They are resent with the same attempt numbers.
+    /// Attempts assigned to the host that it never received. They are resent with the same attempt
+    /// numbers.
     pub resend: Vec<(NodeKey, Vec<AttemptRef>)>,
-    /// Attempts that the cluster state assigns to the host, but that the host no longer holds. The leader records their end before it sends
-    /// the `Welcome` message.
+    /// Attempts that the cluster state assigns to the host, but that the host no longer holds. The
+    /// leader records their end before it sends the `Welcome` message.
     pub missing: Vec<(NodeKey, Vec<(AttemptRef, MissingEnd)>)>,
 }
 
@@ -106,7 +111,8 @@ impl Reconciliation {
             if !missing.is_empty() {
                 plan.missing.push((node, missing));
             }
-            // A node that is being revoked is not granted again: its host wipes it and reports it gone.
+            // A node that is being revoked is not granted again: its host wipes it and reports it
+            // gone.
             if !cluster.node_wants_revoke(node) {
                 plan.nodes.push(node);
             }
@@ -114,7 +120,8 @@ impl Reconciliation {
         plan
     }
 
-    /// Returns the commands that end the attempts that the host no longer has. Wait for their replies before sending the `Welcome` message.
+    /// Returns the commands that end the attempts that the host no longer has. Wait for their
+    /// replies before sending the `Welcome` message.
     pub(super) fn settle(&self, now: Timestamp, cluster: &Cluster) -> Vec<(AccountId, Action)> {
         let mut commands = Vec::new();
         for (node, missing) in &self.missing {
@@ -129,9 +136,9 @@ impl Reconciliation {
                         continue;
                     }
                     MissingEnd::Killed => AttemptOutcome::Killed { exit_code: None },
-                    MissingEnd::Lost => {
-                        AttemptOutcome::Lost { reason: "the host no longer has the attempt".to_owned() }
-                    }
+                    MissingEnd::Lost => AttemptOutcome::Lost {
+                        reason: "the host no longer has the attempt".to_owned(),
+                    },
                 };
                 let end = Some(AttemptEnd { at: now, outcome });
                 ended.push(AttemptReport { attempt: *attempt, started: None, end });
@@ -141,7 +148,9 @@ impl Reconciliation {
             commands.extend(
                 recalled
                     .map(|attempts| Action::Recalled { node, attempts: attempts.to_vec() })
-                    .chain(ended.map(|attempts| Action::Report { node, attempts: attempts.to_vec() }))
+                    .chain(
+                        ended.map(|attempts| Action::Report { node, attempts: attempts.to_vec() }),
+                    )
                     .map(|action| (account, action)),
             );
         }
@@ -155,9 +164,14 @@ impl Reconciliation {
     }
 }
 
-/// Returns the kill, recall and limit messages that a reconnected host may have missed for the attempts in `has`. These messages may have
-/// been lost with the last session, or decided after the inventory was compared, so they are sent once the new session is current.
-pub(super) fn unheard(cluster: &Cluster, host: HostKey, has: &BTreeSet<AttemptRef>) -> Vec<LeaderMessage> {
+/// Returns the kill, recall and limit messages that a reconnected host may have missed for the
+/// attempts in `has`. These messages may have been lost with the last session, or decided after the
+/// inventory was compared, so they are sent once the new session is current.
+pub(super) fn unheard(
+    cluster: &Cluster,
+    host: HostKey,
+    has: &BTreeSet<AttemptRef>,
+) -> Vec<LeaderMessage> {
     let mut unheard = Vec::new();
     for node in cluster.nodes_on_host(host) {
         for held in cluster.attempts_on(node.key).filter(|held| has.contains(&held.attempt)) {
@@ -170,7 +184,8 @@ pub(super) fn unheard(cluster: &Cluster, host: HostKey, has: &BTreeSet<AttemptRe
     unheard
 }
 
-/// Returns messages with the task's current time and retry limits if the task was ever modified, as the host may have the old limits.
+/// Returns messages with the task's current time and retry limits if the task was ever modified, as
+/// the host may have the old limits.
 fn limits_of(cluster: &Cluster, node: NodeKey, attempt: AttemptRef) -> Vec<LeaderMessage> {
     // Skip multi-node tasks: their time limit started to count before their main command.
     let changed = |task: &&TaskRecord| {

@@ -1,14 +1,17 @@
-//! Drives autoscaling: when pools are sampled, which formulas are due, and which commands their results become.
+//! Drives autoscaling: when pools are sampled, which formulas are due, and which commands their
+//! results become.
 //!
-//! The only local state is the time of the last sample. The replicated state ([`crate::state::autoscale`]) determines which formulas are
-//! due and what their inputs are, so a new leader continues where the previous one stopped.
+//! The only local state is the time of the last sample. The replicated state
+//! ([`crate::state::autoscale`]) determines which formulas are due and what their inputs are, so a
+//! new leader continues where the previous one stopped.
 
 use crate::autoscale::{Formula, Inputs, Run, SAMPLE_EVERY_MS, Targets};
 use crate::state::autoscale::{History, SAMPLED_MAX, ScalingRun, TaskSums};
 use crate::state::{Action, Cluster};
 use lote_types::model::{PoolKey, Timestamp};
 
-/// Interval between checks for due autoscaling work. Polling delays a formula's evaluation by at most this time.
+/// Interval between checks for due autoscaling work. Polling delays a formula's evaluation by at
+/// most this time.
 pub const LOOK_EVERY_MS: u64 = 1_000;
 
 /// Schedules one sample of all pools per half minute.
@@ -23,7 +26,8 @@ pub struct Scaling {
 pub struct ScalingDue {
     /// Whether all pools must be sampled now.
     pub count_all: bool,
-    /// Pools without any sample yet. They are sampled at once, so that their formulas need not wait for the next half minute.
+    /// Pools without any sample yet. They are sampled at once, so that their formulas need not wait
+    /// for the next half minute.
     pub uncounted: Vec<PoolKey>,
     pub formulas: Vec<Evaluation>,
 }
@@ -42,11 +46,13 @@ impl Scaling {
     pub fn look(&mut self, now: Timestamp, cluster: &Cluster) -> ScalingDue {
         let now = now.max(cluster.clock());
         let half_minute = Some(now.0 / SAMPLE_EVERY_MS);
-        let mut due = ScalingDue { count_all: self.counted != half_minute, ..ScalingDue::default() };
+        let mut due =
+            ScalingDue { count_all: self.counted != half_minute, ..ScalingDue::default() };
         self.counted = half_minute;
         for pool in cluster.scaling_due(now) {
-            let settings =
-                cluster.pool_scaling(pool).and_then(|it| Some((it.revision, it.settings.as_ref()?)));
+            let settings = cluster
+                .pool_scaling(pool)
+                .and_then(|it| Some((it.revision, it.settings.as_ref()?)));
             let (Some((revision, settings)), Some(situation)) =
                 (settings, FormulaContext::of(cluster, pool, now))
             else {
@@ -64,14 +70,20 @@ impl Scaling {
 }
 
 impl Evaluation {
-    /// Evaluates the formula and returns the command to propose. `None` if the formula does not parse, although it was
-    /// validated when it was set.
+    /// Evaluates the formula and returns the command to propose. `None` if the formula does not
+    /// parse, although it was validated when it was set.
     pub fn run(&self) -> Option<Action> {
         let run = self.situation.run(&Formula::parse(&self.formula).ok()?);
         let targets = run.targets;
         let option = run.option;
         let scaling = Box::new(ScalingRun::new(self.situation.now, &run));
-        Some(Action::PoolScaled { pool: self.pool, revision: self.revision, run: scaling, targets, option })
+        Some(Action::PoolScaled {
+            pool: self.pool,
+            revision: self.revision,
+            run: scaling,
+            targets,
+            option,
+        })
     }
 }
 
@@ -79,7 +91,10 @@ impl Evaluation {
 pub fn counted(cluster: &Cluster, sums: &TaskSums, only: Option<PoolKey>) -> Vec<Action> {
     let mut samples = cluster.count_pools(sums);
     samples.retain(|(pool, _)| only.is_none_or(|only| only == *pool));
-    samples.chunks(SAMPLED_MAX).map(|part| Action::PoolsSampled { samples: part.to_vec() }).collect()
+    samples
+        .chunks(SAMPLED_MAX)
+        .map(|part| Action::PoolsSampled { samples: part.to_vec() })
+        .collect()
 }
 
 /// The inputs of a pool's autoscale formula.
@@ -92,7 +107,8 @@ pub struct FormulaContext {
 }
 
 impl FormulaContext {
-    /// Collects a pool's inputs. `now` is raised to the cluster's clock, because a leader's clock may be behind it.
+    /// Collects a pool's inputs. `now` is raised to the cluster's clock, because a leader's clock
+    /// may be behind it.
     pub fn of(cluster: &Cluster, pool: PoolKey, now: Timestamp) -> Option<FormulaContext> {
         let record = cluster.pool(pool)?;
         let now = now.max(cluster.clock());

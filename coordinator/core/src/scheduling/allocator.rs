@@ -1,7 +1,8 @@
-//! The allocator: creates and removes nodes to meet pools' targets within hosts' capacity (`pools-and-nodes.md` §1, §5.2, §6.3, §6.4).
+//! The allocator: creates and removes nodes to meet pools' targets within hosts' capacity
+//! (`pools-and-nodes.md` §1, §5.2, §6.3, §6.4).
 //!
-//! Each run examines all pools, nodes and hosts. The allocator runs when any of these changed or a resize timed out, never per task. Its
-//! only state is its unanswered proposals.
+//! Each run examines all pools, nodes and hosts. The allocator runs when any of these changed or a
+//! resize timed out, never per task. Its only state is its unanswered proposals.
 
 mod giving_way;
 pub mod machines;
@@ -10,8 +11,8 @@ pub mod sharing;
 use super::catalogue::{ANY, Catalogue, Size};
 use crate::state::{Action, Cluster, HostRecord, HostState, NodeRecord, PoolRecord};
 use lote_types::model::{
-    AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState, ResizeError,
-    Resources, Timestamp,
+    AllocationState, DeallocationOption, HostKey, Mib, NodeKey, NodeState, PoolKey, PoolState,
+    ResizeError, Resources, Timestamp,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +22,8 @@ const DECISIONS_MAX: usize = 1_000;
 /// How long a host must be lost before its nodes are replaced (`pools-and-nodes.md` §9.5).
 const GONE_AFTER_MS: u64 = 60 * 60 * 1_000;
 
-/// A decision of the allocator. The caller proposes [`Allocation::action`], then calls [`Allocator::on_answer`] whatever the result.
+/// A decision of the allocator. The caller proposes [`Allocation::action`], then calls
+/// [`Allocator::on_answer`] whatever the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Allocation {
     Grant {
@@ -105,8 +107,8 @@ impl FreeCapacity {
     }
 }
 
-/// Returns the name of a pool's `number`th node: `tvm-<pool hash>_<number>-<utc compact>`. Pool keys are never reused, so neither are
-/// names.
+/// Returns the name of a pool's `number`th node: `tvm-<pool hash>_<number>-<utc compact>`. Pool
+/// keys are never reused, so neither are names.
 pub fn node_name(pool: &PoolRecord, number: u32, now: Timestamp) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&pool.account.0.to_be_bytes());
@@ -129,7 +131,8 @@ fn target(pool: &PoolRecord, dedicated: bool) -> u32 {
     if dedicated { pool.spec.target_dedicated } else { pool.spec.target_low_priority }
 }
 
-/// Returns each worker's free capacity for more nodes; zero if not even the smallest node fits. Omits workers that accept no nodes now.
+/// Returns each worker's free capacity for more nodes; zero if not even the smallest node fits.
+/// Omits workers that accept no nodes now.
 pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
     let allocator = Allocator::default();
     let smallest = allocator.catalogue.size(ANY);
@@ -143,12 +146,14 @@ pub fn room(cluster: &Cluster) -> BTreeMap<HostKey, Resources> {
     allocator.free_capacity(cluster).into_iter().map(|(host, free)| (host, left(free))).collect()
 }
 
-/// Returns the time at which the pool's resize times out, so that the caller can run the allocator again then.
+/// Returns the time at which the pool's resize times out, so that the caller can run the allocator
+/// again then.
 pub fn gives_up(pool: &PoolRecord) -> Option<Timestamp> {
     pool.spec.resize_timeout.as_limit_ms().map(|ms| pool.allocation_changed.plus_ms(ms))
 }
 
-/// Explains to the user why a growing pool gets no node; `None` if the pool is not growing or some worker has room.
+/// Explains to the user why a growing pool gets no node; `None` if the pool is not growing or some
+/// worker has room.
 pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     let allocator = Allocator::default();
     let size = allocator.size_of(cluster, pool);
@@ -161,12 +166,14 @@ pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
     }
     let node = format!("a node with {} core(s) and {} of memory", size.cores, Mib(size.memory_mib));
     let holds = |host: &HostRecord| {
-        let whole = FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
+        let whole =
+            FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib };
         host.state == HostState::Joined && whole.fits(size)
     };
     Some(if cluster.hosts().any(holds) {
         format!(
-            "no worker has room for {node}: the nodes that are there, also those of other accounts, have it"
+            "no worker has room for {node}: the nodes that are there, also those of other \
+             accounts, have it"
         )
     } else {
         format!("no worker is large enough for {node}")
@@ -176,8 +183,8 @@ pub fn no_room(cluster: &Cluster, pool: &PoolRecord) -> Option<String> {
 /// Sort key that decides which nodes a shrinking pool removes first.
 type LeaveOrder = (u8, bool, u32, Reverse<Timestamp>, Reverse<NodeKey>);
 
-/// Returns the node's sort key for removal (spec §6.3): unusable nodes go first, then idle ones, then the least loaded, and last nodes that
-/// run a job manager.
+/// Returns the node's sort key for removal (spec §6.3): unusable nodes go first, then idle ones,
+/// then the least loaded, and last nodes that run a job manager.
 fn leaves_before(cluster: &Cluster, node: &NodeRecord) -> LeaveOrder {
     let rank = match node.state {
         NodeState::Preempted | NodeState::Deallocating | NodeState::Deallocated => 0,
@@ -226,18 +233,21 @@ impl Allocator {
         }
     }
 
-    /// Returns the allocations to propose now: replacements for nodes of lost hosts if there are any, else resizes.
+    /// Returns the allocations to propose now: replacements for nodes of lost hosts if there are
+    /// any, else resizes.
     pub fn plan(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
         let replaced = self.replace(now, cluster);
-        // Resize in a later run if nodes are being replaced: each replacement removes a node and makes its pool grow again.
+        // Resize in a later run if nodes are being replaced: each replacement removes a node and
+        // makes its pool grow again.
         if replaced.is_empty() { self.resize(now, cluster) } else { replaced }
     }
 
-    /// Replaces nodes of permanently lost hosts, as far as other hosts have room. The other nodes stay unusable and
-    /// still count towards their pool's size.
+    /// Replaces nodes of permanently lost hosts, as far as other hosts have room. The other nodes
+    /// stay unusable and still count towards their pool's size.
     fn replace(&mut self, now: Timestamp, cluster: &Cluster) -> Vec<Allocation> {
-        let is_gone =
-            |host: &&HostRecord| host.state == HostState::Lost && host.changed.plus_ms(GONE_AFTER_MS) <= now;
+        let is_gone = |host: &&HostRecord| {
+            host.state == HostState::Lost && host.changed.plus_ms(GONE_AFTER_MS) <= now
+        };
         let gone: Vec<HostKey> = cluster.hosts().filter(is_gone).map(|host| host.key).collect();
         if gone.is_empty() {
             return Vec::new();
@@ -249,7 +259,9 @@ impl Allocator {
             let rests = |pool: &&PoolRecord| {
                 pool.state == PoolState::Active && pool.allocation == AllocationState::Steady
             };
-            let Some(pool) = pool.filter(rests).filter(|_| node.leaving.is_none()) else { continue };
+            let Some(pool) = pool.filter(rests).filter(|_| node.leaving.is_none()) else {
+                continue;
+            };
             let size = self.size_of(cluster, pool);
             let Some(room) = free.values_mut().find(|free| free.fits(size)) else { continue };
             room.take(size);
@@ -265,7 +277,9 @@ impl Allocator {
         self.follow_machines(cluster, &mut out);
         let mut pools: Vec<_> = cluster
             .all_pools()
-            .filter(|pool| pool.state == PoolState::Active && pool.allocation != AllocationState::Steady)
+            .filter(|pool| {
+                pool.state == PoolState::Active && pool.allocation != AllocationState::Steady
+            })
             .filter(|pool| !self.settling.contains(&pool.key))
             .collect();
         if pools.is_empty() && !giving_way::may_anyone_wait(cluster) {
@@ -273,7 +287,8 @@ impl Allocator {
         }
         pools.sort_by_key(|pool| (pool.allocation_changed, pool.key));
         let mut free = self.free_capacity(cluster);
-        // Serve dedicated nodes before low-priority nodes; within each kind, serve the oldest request first.
+        // Serve dedicated nodes before low-priority nodes; within each kind, serve the oldest
+        // request first.
         for dedicated in [true, false] {
             for pool in &pools {
                 if pool.allocation == AllocationState::Resizing {
@@ -318,7 +333,8 @@ impl Allocator {
         free
     }
 
-    /// Returns two counts for a pool's dedicated or low-priority nodes: nodes that are not leaving, and proposed grants not yet answered.
+    /// Returns two counts for a pool's dedicated or low-priority nodes: nodes that are not leaving,
+    /// and proposed grants not yet answered.
     fn have(&self, cluster: &Cluster, pool: PoolKey, dedicated: bool) -> (u32, u32) {
         let total = cluster.node_counts(pool).total(dedicated);
         let staying = total.saturating_sub(cluster.nodes_leaving(pool, dedicated));
@@ -327,7 +343,8 @@ impl Allocator {
         (staying, granting.map(|(_, count)| *count).sum())
     }
 
-    /// Counts a pool's proposed node grants that are not yet answered, dedicated and low priority together.
+    /// Counts a pool's proposed node grants that are not yet answered, dedicated and low priority
+    /// together.
     fn granting_to(&self, pool: PoolKey) -> u32 {
         let of_pool = (pool, HostKey(0), false)..=(pool, HostKey(u32::MAX), true);
         self.granting.range(of_pool).map(|(_, count)| *count).sum()
@@ -364,14 +381,20 @@ impl Allocator {
                 granting += if *kind == dedicated { 0 } else { *count };
             }
         }
-        // Spread nodes over hosts, but pack nodes that communicate with each other onto as few hosts as possible.
+        // Spread nodes over hosts, but pack nodes that communicate with each other onto as few
+        // hosts as possible.
         let rank = |host: HostKey, free: FreeCapacity, count: u32| {
             let count = i64::from(count);
-            (if pool.spec.inter_node_communication { -count } else { count }, Reverse(free.cores), host)
+            (
+                if pool.spec.inter_node_communication { -count } else { count },
+                Reverse(free.cores),
+                host,
+            )
         };
         let fitting = free.iter().filter(|(_, free)| free.fits(size));
-        let mut fitting: BTreeSet<_> =
-            fitting.map(|(host, free)| rank(*host, *free, here.get(host).copied().unwrap_or(0))).collect();
+        let mut fitting: BTreeSet<_> = fitting
+            .map(|(host, free)| rank(*host, *free, here.get(host).copied().unwrap_or(0)))
+            .collect();
         for _ in 0..missing {
             if out.len() >= DECISIONS_MAX {
                 return;
@@ -392,11 +415,19 @@ impl Allocator {
         }
     }
 
-    fn shrink(&mut self, cluster: &Cluster, pool: &PoolRecord, dedicated: bool, out: &mut Vec<Allocation>) {
+    fn shrink(
+        &mut self,
+        cluster: &Cluster,
+        pool: &PoolRecord,
+        dedicated: bool,
+        out: &mut Vec<Allocation>,
+    ) {
         let (staying, _) = self.have(cluster, pool.key, dedicated);
         let stays = |node: &&NodeRecord| node.leaving.is_none() || cluster.is_renewed(node.key);
-        let staying_nodes =
-            cluster.nodes_of(pool.key, None).filter(|node| node.dedicated == dedicated).filter(stays);
+        let staying_nodes = cluster
+            .nodes_of(pool.key, None)
+            .filter(|node| node.dedicated == dedicated)
+            .filter(stays);
         let mut excess = staying.saturating_sub(target(pool, dedicated)) as usize;
         if excess == 0 {
             return;
@@ -404,22 +435,32 @@ impl Allocator {
         let mut nodes: Vec<_> = staying_nodes.collect();
         excess -= excess.min(nodes.iter().filter(|node| self.revoking.contains(&node.key)).count());
         nodes.retain(|node| !self.revoking.contains(&node.key));
-        // Remove duplicate nodes of a machine first. They arise while only one of a machine's two workers has reported a new machine id.
-        let needed = if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
-        nodes.sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
+        // Remove duplicate nodes of a machine first. They arise while only one of a machine's two
+        // workers has reported a new machine id.
+        let needed =
+            if pool.spec.follows_machines { cluster.hosts_for(pool.key) } else { BTreeSet::new() };
+        nodes
+            .sort_by_cached_key(|node| (needed.contains(&node.host), leaves_before(cluster, node)));
         for node in nodes.into_iter().take(excess.min(DECISIONS_MAX.saturating_sub(out.len()))) {
             self.revoking.insert(node.key);
             out.push(Allocation::Revoke { node: node.key, option: pool.deallocation });
         }
     }
 
-    /// Ends a resize that cannot continue: stopped, timed out, or impossible. The state machine itself ends a resize
-    /// that reaches its target.
-    fn settle(&mut self, now: Timestamp, cluster: &Cluster, pool: &PoolRecord, out: &mut Vec<Allocation>) {
+    /// Ends a resize that cannot continue: stopped, timed out, or impossible. The state machine
+    /// itself ends a resize that reaches its target.
+    fn settle(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        pool: &PoolRecord,
+        out: &mut Vec<Allocation>,
+    ) {
         let busy = [true, false].into_iter().any(|dedicated| {
             let (staying, granting) = self.have(cluster, pool.key, dedicated);
             let leaving = cluster.nodes_leaving(pool.key, dedicated);
-            let shrinking = pool.allocation == AllocationState::Resizing && staying > target(pool, dedicated);
+            let shrinking =
+                pool.allocation == AllocationState::Resizing && staying > target(pool, dedicated);
             leaving > 0 || granting > 0 || shrinking
         });
         if busy {
@@ -472,7 +513,10 @@ impl Allocator {
         let carries = |free: FreeCapacity| free.fits(size);
         if any
             && !hosts.any(|host| {
-                carries(FreeCapacity { cores: host.capacity.cores, memory_mib: host.capacity.memory_mib })
+                carries(FreeCapacity {
+                    cores: host.capacity.cores,
+                    memory_mib: host.capacity.memory_mib,
+                })
             })
         {
             let reason = format!(
@@ -482,7 +526,9 @@ impl Allocator {
             return Some(("AllocationFailed", reason));
         }
         let late = gives_up(pool).is_some_and(|at| at <= now);
-        late.then(|| ("AllocationTimedout", "capacity was not free within the resize timeout".to_owned()))
+        late.then(|| {
+            ("AllocationTimedout", "capacity was not free within the resize timeout".to_owned())
+        })
     }
 }
 

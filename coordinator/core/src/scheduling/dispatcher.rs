@@ -1,14 +1,16 @@
 //! The dispatcher of one pool: which ready task goes to which node (`jobs-and-tasks.md` §7).
 //!
-//! The dispatcher reads ready queues and node loads from the replicated state. It remembers only the slots that each node requested, its
-//! unanswered proposals, and which nodes' hosts already hold tasks' input files. Three rules keep the cost of a step proportional to the
-//! number of its decisions:
+//! The dispatcher reads ready queues and node loads from the replicated state. It remembers only
+//! the slots that each node requested, its unanswered proposals, and which nodes' hosts already
+//! hold tasks' input files. Three rules keep the cost of a step proportional to the number of its
+//! decisions:
 //!
-//! * A node is rechecked only after a hint (a request for tasks, a lower load, an answer), and only nodes with room are kept,
-//!   ordered by free slots. In case a hint was lost, some nodes are rechecked every second, in rotation.
+//! * A node is rechecked only after a hint (a request for tasks, a lower load, an answer), and only
+//!   nodes with room are kept, ordered by free slots. In case a hint was lost, some nodes are
+//!   rechecked every second, in rotation.
 //! * The state returns jobs already sorted, and `scheduling::order` merges them as they come up.
-//! * A job's tasks are grouped into classes by the slots they need. A class that fits on no node is skipped as a whole, so
-//!   wide tasks at the front of a queue need not be skipped one by one.
+//! * A job's tasks are grouped into classes by the slots they need. A class that fits on no node is
+//!   skipped as a whole, so wide tasks at the front of a queue need not be skipped one by one.
 //!
 //! Tasks that claim cores, memory or GPUs go where the planner puts them (`planned`).
 
@@ -29,7 +31,9 @@ use super::near::NodesByLocality;
 use crate::state::query::{ReadyJob, ReadyPool};
 use crate::state::task_set;
 use crate::state::{Action, Cluster, DispatchNode, Needs, held_slots_max};
-use lote_types::model::{AccountId, AttemptRef, FillType, JobKey, NodeKey, PoolKey, TaskKey, Timestamp};
+use lote_types::model::{
+    AccountId, AttemptRef, FillType, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
+};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
@@ -39,9 +43,11 @@ use std::ops::Bound;
 pub const CHUNK_MAX: usize = 256;
 /// Maximum number of tasks that may be proposed and not yet answered.
 pub const IN_FLIGHT_MAX: usize = 4_096;
-/// Maximum number of attempts recalled in one dispatch step; also caps the count of waiting tasks per job and slot count.
+/// Maximum number of attempts recalled in one dispatch step; also caps the count of waiting tasks
+/// per job and slot count.
 const RECALL_MAX: usize = 256;
-/// Interval between rechecks of a batch of nodes, in case the dispatcher missed a notification about them.
+/// Interval between rechecks of a batch of nodes, in case the dispatcher missed a notification
+/// about them.
 const RESYNC_MS: u64 = 1_000;
 /// Number of nodes in each periodic recheck.
 const RESYNC_NODES: usize = 1_000;
@@ -55,24 +61,29 @@ pub enum Decision {
     AssignGang { task: TaskKey, nodes: Vec<NodeKey> },
     /// Propose `AssignParts`, then call [`Dispatcher::on_gang_result`] whatever the result.
     AssignParts { task: TaskKey, parts: Vec<(NodeKey, u32)> },
-    /// Ask the node's host to give back attempts that it has not started: to make room for tasks of higher priority, or because another
-    /// node could start them now.
+    /// Ask the node's host to give back attempts that it has not started: to make room for tasks of
+    /// higher priority, or because another node could start them now.
     Recall { node: NodeKey, attempts: Vec<AttemptRef> },
     /// Propose `Preempt`: requeue these running attempts to make room for tasks of this priority.
     Preempt { node: NodeKey, priority: i16, attempts: Vec<AttemptRef> },
-    /// Propose `MakeRoom`: requeue these running attempts, because the job needs their cores, memory or GPUs.
+    /// Propose `MakeRoom`: requeue these running attempts, because the job needs their cores,
+    /// memory or GPUs.
     MakeRoom { job: JobKey, attempts: Vec<AttemptRef> },
-    /// Propose `Evict`: requeue the running `victim` to make room for a job manager that must restart.
+    /// Propose `Evict`: requeue the running `victim` to make room for a job manager that must
+    /// restart.
     Evict { manager: TaskKey, victim: AttemptRef },
 }
 
 impl Decision {
-    /// Returns the command for this decision and its account; `None` if it needs no command, or its node or task no longer exists.
+    /// Returns the command for this decision and its account; `None` if it needs no command, or its
+    /// node or task no longer exists.
     pub fn command(&self, cluster: &Cluster) -> Option<(AccountId, Action)> {
         let of_task = |task: TaskKey| cluster.task(task).map(|task| task.account);
         let of_node = |node: NodeKey| cluster.node(node).map(|node| node.account);
         match self.clone() {
-            Decision::Assign { node, tasks } => Some((of_node(node)?, Action::Assign { node, tasks })),
+            Decision::Assign { node, tasks } => {
+                Some((of_node(node)?, Action::Assign { node, tasks }))
+            }
             Decision::AssignGang { task, nodes } => {
                 Some((of_task(task)?, Action::AssignGang { task, nodes }))
             }
@@ -152,7 +163,8 @@ pub struct Dispatcher {
     /// Earliest time of the next check for tasks to preempt.
     next_preemption: Option<Timestamp>,
     wants_room: bool,
-    /// Earliest time of the next check for running tasks whose resources are needed by waiting tasks.
+    /// Earliest time of the next check for running tasks whose resources are needed by waiting
+    /// tasks.
     next_clearing: Option<Timestamp>,
     /// Earliest time of the next search for room for job managers.
     next_eviction: Option<Timestamp>,
@@ -166,12 +178,14 @@ pub struct Dispatcher {
     looked_at: u64,
 }
 
-/// Nodes to try first for one task, before the pool's `FillType` setting (pack or spread) picks a node.
+/// Nodes to try first for one task, before the pool's `FillType` setting (pack or spread) picks a
+/// node.
 #[derive(Debug, Clone, Copy)]
 struct PreferredNodes<'a> {
     /// The node that the task requests, or on which it ran before.
     wish: Option<NodeKey>,
-    /// Nodes whose hosts hold most of the task's input, at most [`near::NEAR_MAX`](super::near::NEAR_MAX).
+    /// Nodes whose hosts hold most of the task's input, at most
+    /// [`near::NEAR_MAX`](super::near::NEAR_MAX).
     near: &'a [NodeKey],
 }
 
@@ -246,7 +260,8 @@ impl Dispatcher {
         self.dirty.insert(node);
     }
 
-    /// Forgets a node that was removed or whose host's session broke. It gets no tasks until it asks again.
+    /// Forgets a node that was removed or whose host's session broke. It gets no tasks until it
+    /// asks again.
     pub fn on_node_gone(&mut self, node: NodeKey) {
         self.asks.remove(&node);
         self.dirty.remove(&node);
@@ -256,7 +271,8 @@ impl Dispatcher {
         self.forget_room(node);
     }
 
-    /// Handles an `Assign` that was answered or abandoned. The state shows which tasks were accepted.
+    /// Handles an `Assign` that was answered or abandoned. The state shows which tasks were
+    /// accepted.
     pub fn on_assign_result(&mut self, node: NodeKey, tasks: &[TaskKey]) {
         for task in tasks {
             let Some(flight) = self.flights.remove(task) else { continue };
@@ -277,7 +293,8 @@ impl Dispatcher {
         self.dirty.insert(node);
     }
 
-    /// Replaces the locality data: which nodes hold the input of the [`upcoming`](Dispatcher::upcoming) tasks.
+    /// Replaces the locality data: which nodes hold the input of the
+    /// [`upcoming`](Dispatcher::upcoming) tasks.
     pub fn on_near(&mut self, near: NodesByLocality) {
         self.near = near;
     }
@@ -287,7 +304,8 @@ impl Dispatcher {
         let Some(view) = cluster.pool_ready(self.pool) else { return Vec::new() };
         let of_job = |job: ReadyJob| {
             let waits = |task: &TaskKey| !self.flights.contains_key(task);
-            let of_class = view.tasks(job.job).map(move |(_, tasks)| tasks.iter().filter(waits).take(max));
+            let of_class =
+                view.tasks(job.job).map(move |(_, tasks)| tasks.iter().filter(waits).take(max));
             let manager = view.manager(job.job).map(|(task, _)| task).filter(waits);
             manager.into_iter().chain(of_class.flatten())
         };
@@ -350,7 +368,8 @@ impl Dispatcher {
         }
 
         let mut chunks = self.start_planned(cluster, plan.starts, decisions);
-        let unplaced = self.assign(now, cluster, view, &plan.short_of_slots, &mut chunks, decisions);
+        let unplaced =
+            self.assign(now, cluster, view, &plan.short_of_slots, &mut chunks, decisions);
         propose(chunks, decisions);
 
         if let Some((priority, slots)) = unplaced.first {
@@ -368,8 +387,10 @@ impl Dispatcher {
         }
         self.resynced = Some(now);
         let next = (Bound::Excluded(self.resynced_to), Bound::Unbounded);
-        let next: Vec<NodeKey> = self.asks.range(next).map(|(node, _)| *node).take(RESYNC_NODES).collect();
-        self.resynced_to = next.last().copied().filter(|_| next.len() == RESYNC_NODES).unwrap_or_default();
+        let next: Vec<NodeKey> =
+            self.asks.range(next).map(|(node, _)| *node).take(RESYNC_NODES).collect();
+        self.resynced_to =
+            next.last().copied().filter(|_| next.len() == RESYNC_NODES).unwrap_or_default();
         self.dirty.extend(next);
     }
 
@@ -414,7 +435,8 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the job's oldest task that is not in flight and needs fewer than `too_wide` slots, with its slot count.
+    /// Returns the job's oldest task that is not in flight and needs fewer than `too_wide` slots,
+    /// with its slot count.
     fn next_task(&mut self, walk: &mut ReadyTaskCursor, too_wide: u32) -> Option<(TaskKey, u16)> {
         if walk.left == 0 {
             return None;
@@ -440,8 +462,8 @@ impl Dispatcher {
         best
     }
 
-    /// Returns the job's tasks that fit on no node, grouped by slot count; with `only`, just the group with that slot count. Job managers
-    /// are handled separately (`evict`).
+    /// Returns the job's tasks that fit on no node, grouped by slot count; with `only`, just the
+    /// group with that slot count. Job managers are handled separately (`evict`).
     fn wanting(
         &self,
         job: JobKey,
@@ -453,11 +475,13 @@ impl Dispatcher {
         if walk.manager.is_some() || most == 0 {
             return Vec::new();
         }
-        let classes = walk.classes.iter().filter(|(slots, _)| only.is_none_or(|needs| needs.slots == *slots));
+        let classes =
+            walk.classes.iter().filter(|(slots, _)| only.is_none_or(|needs| needs.slots == *slots));
         let of_class = classes.map(|(slots, tasks)| {
             let mut left = tasks.clone();
             // Older tasks are assigned first, so usually none of the remaining tasks is in flight.
-            let all_wait = left.peek().is_none_or(|first| self.flights.range(*first..).next().is_none());
+            let all_wait =
+                left.peek().is_none_or(|first| self.flights.range(*first..).next().is_none());
             let count = if all_wait {
                 left.len().min(most)
             } else {
@@ -468,8 +492,9 @@ impl Dispatcher {
         of_class.filter(|wanting| wanting.count > 0).collect()
     }
 
-    /// Picks a node with free slots for a task: the requested node, else one that holds the task's input, else by the pool's `FillType`
-    /// setting. If no node has free slots and `queues` is true, picks a node on which the task queues (prefetch).
+    /// Picks a node with free slots for a task: the requested node, else one that holds the task's
+    /// input, else by the pool's `FillType` setting. If no node has free slots and `queues` is
+    /// true, picks a node on which the task queues (prefetch).
     fn find_node(
         &self,
         fill: FillType,
@@ -481,8 +506,9 @@ impl Dispatcher {
         if let Some(node) = preferred.first(&self.rooms, |_, room| has_free(room)) {
             return Some(node);
         }
-        let takes =
-            |place: &&(Reverse<i64>, NodeKey)| self.rooms.get(&place.1).is_some_and(|room| room.takes(needs));
+        let takes = |place: &&(Reverse<i64>, NodeKey)| {
+            self.rooms.get(&place.1).is_some_and(|room| room.takes(needs))
+        };
         if fill == FillType::Pack {
             let enough = (Reverse(i64::from(needs)), NodeKey(u32::MAX));
             if let Some((fullest, _)) = self.by_free.range(..=enough).rev().find(takes) {
@@ -529,8 +555,9 @@ type Chunks = BTreeMap<NodeKey, Vec<TaskKey>>;
 
 fn propose(chunks: Chunks, decisions: &mut Vec<Decision>) {
     for (node, tasks) in chunks {
-        decisions
-            .extend(tasks.chunks(CHUNK_MAX).map(|tasks| Decision::Assign { node, tasks: tasks.to_vec() }));
+        decisions.extend(
+            tasks.chunks(CHUNK_MAX).map(|tasks| Decision::Assign { node, tasks: tasks.to_vec() }),
+        );
     }
 }
 
@@ -547,7 +574,8 @@ impl ReadyTaskCursor<'_> {
         }
     }
 
-    /// Advances past the task just assigned: the job manager if it was waiting, else the next task that needs `slots` slots.
+    /// Advances past the task just assigned: the job manager if it was waiting, else the next task
+    /// that needs `slots` slots.
     fn take(&mut self, slots: u16) {
         if self.manager.take().is_some() {
             self.left = 0;

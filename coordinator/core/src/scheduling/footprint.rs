@@ -1,4 +1,5 @@
-//! The one measure for reservations and preemption: resources of a machine together with slots of one of its nodes.
+//! The one measure for reservations and preemption: resources of a machine together with slots of
+//! one of its nodes.
 
 use lote_types::model::Resources;
 

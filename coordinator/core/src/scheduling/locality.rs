@@ -1,6 +1,8 @@
-//! Computes the locality hints for a pool's dispatcher: which nodes already hold the input of its tasks.
+//! Computes the locality hints for a pool's dispatcher: which nodes already hold the input of its
+//! tasks.
 //!
-//! Lookups are skipped while no host is known to hold a large file, so they cost nothing for pools whose tasks have no input files.
+//! Lookups are skipped while no host is known to hold a large file, so they cost nothing for pools
+//! whose tasks have no input files.
 
 use super::Dispatcher;
 use super::near::{Input, NodesByLocality, NodesOfHosts};
@@ -79,13 +81,20 @@ impl Locality {
     }
 
     /// Ranks the nodes by locality for each task whose inputs are known.
-    pub fn near(&mut self, now: Timestamp, cluster: &Cluster, holders: &impl Holders) -> NodesByLocality {
+    pub fn near(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        holders: &impl Holders,
+    ) -> NodesByLocality {
         if self.known.values().all(|inputs| inputs.is_empty()) {
             return NodesByLocality::default();
         }
         let count = cluster.nodes_of(self.pool, None).count() as u32;
-        if self.nodes_at.is_none_or(|(at, then)| then != count || now.since_ms(at) >= NODES_FOR_MS) {
-            (self.nodes, self.nodes_at) = (NodesOfHosts::of(cluster, self.pool), Some((now, count)));
+        if self.nodes_at.is_none_or(|(at, then)| then != count || now.since_ms(at) >= NODES_FOR_MS)
+        {
+            (self.nodes, self.nodes_at) =
+                (NodesOfHosts::of(cluster, self.pool), Some((now, count)));
             self.ranked_at = None;
         }
         if self.ranked_at.is_none_or(|at| now.since_ms(at) >= RANKED_FOR_MS) {
@@ -96,8 +105,13 @@ impl Locality {
         let ranked = &mut self.ranked;
         let with_inputs = self.known.iter().filter(|(_, inputs)| !inputs.is_empty());
         let near = with_inputs.map(|(task, inputs)| {
-            let rank =
-                || nodes.rank(inputs, |content| holders.of(content)).iter().map(|held| held.node).collect();
+            let rank = || {
+                nodes
+                    .rank(inputs, |content| holders.of(content))
+                    .iter()
+                    .map(|held| held.node)
+                    .collect()
+            };
             (*task, Arc::clone(ranked.entry(Arc::clone(inputs)).or_insert_with(rank)))
         });
         near.collect()

@@ -1,5 +1,6 @@
-//! Builds the spec that each node of a multi-node task runs (`task-execution.md` §13): the coordination command on every node, then the
-//! task's main command on the primary node, both with the addresses of all nodes. Does no I/O.
+//! Builds the spec that each node of a multi-node task runs (`task-execution.md` §13): the
+//! coordination command on every node, then the task's main command on the primary node, both with
+//! the addresses of all nodes. Does no I/O.
 
 use super::Catalogue;
 use crate::state::{Cluster, TaskPart, TaskRecord};
@@ -8,7 +9,8 @@ use lote_types::protocol::host::Part;
 use lote_types::spec::slurm::GATHER;
 use lote_types::spec::{MultiInstance, TaskSpec};
 
-/// First port and size of the port range for the primary node of Azure's multi-instance tasks. Nodes of one host get different ports.
+/// First port and size of the port range for the primary node of Azure's multi-instance tasks.
+/// Nodes of one host get different ports.
 const PORTS: (u32, u32) = (6_000, 1_000);
 
 /// The data that one node needs to run its subtask, or the main command, of a multi-node task.
@@ -20,7 +22,8 @@ pub struct GangMember {
     /// Addresses of all nodes, the primary first.
     addresses: Vec<String>,
     port: u32,
-    /// The port at which the machines meet if Lote coordinates the task; `None` if the primary's worker has no range for steps.
+    /// The port at which the machines meet if Lote coordinates the task; `None` if the primary's
+    /// worker has no range for steps.
     meeting_port: Option<u16>,
     vm_size: String,
     /// The task's cores on each machine, in a pool with one node per machine.
@@ -32,14 +35,20 @@ pub struct GangMember {
 }
 
 impl GangMember {
-    /// Collects the data for subtask `number` (`None`: the main command) of the latest attempt. Returns `None` for a single-node task.
-    pub(super) fn of(cluster: &Cluster, task: &TaskRecord, number: Option<u16>) -> Option<GangMember> {
+    /// Collects the data for subtask `number` (`None`: the main command) of the latest attempt.
+    /// Returns `None` for a single-node task.
+    pub(super) fn of(
+        cluster: &Cluster,
+        task: &TaskRecord,
+        number: Option<u16>,
+    ) -> Option<GangMember> {
         cluster.subtasks_of(task.key).next()?;
         let nodes = cluster.subtasks_of(task.key).filter_map(|subtask| cluster.node(subtask.node));
         let hosts = nodes.filter_map(|node| cluster.host(node.host));
         let primary = cluster.node(task.last_node?)?;
         let pool = &cluster.pool(primary.pool)?.spec;
-        // In a pool with one node per machine, derive the port from the task: several tasks may have the same primary node.
+        // In a pool with one node per machine, derive the port from the task: several tasks may
+        // have the same primary node.
         let port_number = if pool.follows_machines { task.key.0 } else { primary.key.0.into() };
         let cores = cluster.grant_of(task.key, task.last_node).resources.cores.max(1);
         Some(GangMember {
@@ -71,7 +80,9 @@ impl GangMember {
         };
         let told = self.told(cores, port);
         spec.environment.retain(|setting| told.iter().all(|(name, _)| *name != setting.name));
-        let told = told.into_iter().map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value });
+        let told = told
+            .into_iter()
+            .map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value });
         spec.environment.extend(told);
         let Some(number) = self.number else {
             // The coordination step has already downloaded the files.
@@ -89,15 +100,20 @@ impl GangMember {
         Part::Coordination { task: self.task, number, common }
     }
 
-    /// Turns the spec of a divided task, which is stored for one machine, into that of a multi-node task.
+    /// Turns the spec of a divided task, which is stored for one machine, into that of a multi-node
+    /// task.
     fn divide(&self, spec: &mut TaskSpec) {
         let Some(first) = self.parts.first() else { return };
         let instances = self.parts.len() as u16;
-        let settings =
-            MultiInstance { instances, coordination_command: GATHER.to_owned(), common_files: Vec::new() };
+        let settings = MultiInstance {
+            instances,
+            coordination_command: GATHER.to_owned(),
+            common_files: Vec::new(),
+        };
         spec.multi_instance = Some(Box::new(settings));
 
-        if let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut()) {
+        if let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut())
+        {
             order.nodes = instances.into();
             order.gpus = order.gpus.and(Some(first.resources.gpus));
         }
@@ -106,7 +122,8 @@ impl GangMember {
     /// Returns the environment variables that tell a multi-node task about its nodes (§13.3).
     fn told(&self, cores: u32, port: u32) -> [(&'static str, String); 6] {
         let primary = self.addresses.first().map(String::as_str).unwrap_or_default();
-        let cores = self.parts.iter().map(|part| part.resources.cores).chain(std::iter::repeat(cores));
+        let cores =
+            self.parts.iter().map(|part| part.resources.cores).chain(std::iter::repeat(cores));
         let with_cores =
             self.addresses.iter().zip(cores).map(|(address, cores)| format!(" {address} {cores}"));
         [

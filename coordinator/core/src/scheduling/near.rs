@@ -1,8 +1,10 @@
-//! Ranks nodes by data locality: a node is *near* a task if the node's host already holds much of the task's input files. Does no I/O.
+//! Ranks nodes by data locality: a node is *near* a task if the node's host already holds much of
+//! the task's input files. Does no I/O.
 //!
-//! `pools/inputs.rs` finds the tasks' input files, and `data/plan.rs` finds the hosts that hold them. The dispatcher gets the ranking as
-//! [`NodesByLocality`]. The ranking is only a hint: a task never waits for a near node. If a task's input is unknown, the pool's `FillType`
-//! setting (pack or spread) picks the node.
+//! `pools/inputs.rs` finds the tasks' input files, and `data/plan.rs` finds the hosts that hold
+//! them. The dispatcher gets the ranking as [`NodesByLocality`]. The ranking is only a hint: a task
+//! never waits for a near node. If a task's input is unknown, the pool's `FillType` setting (pack
+//! or spread) picks the node.
 
 use crate::state::Cluster;
 use lote_types::content::ChunkId;
@@ -45,7 +47,8 @@ impl NodesOfHosts {
         NodesOfHosts(nodes)
     }
 
-    /// Returns the nodes whose hosts hold part of `inputs`, most bytes first. `holders` returns the bytes of a file that each host holds.
+    /// Returns the nodes whose hosts hold part of `inputs`, most bytes first. `holders` returns the
+    /// bytes of a file that each host holds.
     pub fn rank<H>(&self, inputs: &[Input], holders: impl Fn(ChunkId) -> H) -> Vec<Held>
     where
         H: IntoIterator<Item = (String, u64)>,
@@ -59,7 +62,8 @@ impl NodesOfHosts {
                 }
             }
         }
-        let mut ranked: Vec<Held> = bytes.into_iter().map(|(node, bytes)| Held { node, bytes }).collect();
+        let mut ranked: Vec<Held> =
+            bytes.into_iter().map(|(node, bytes)| Held { node, bytes }).collect();
         ranked.retain(|held| held.bytes > 0);
         ranked.sort_by_key(|held| (Reverse(held.bytes), held.node));
         ranked.truncate(NEAR_MAX);
@@ -91,7 +95,9 @@ mod tests {
     const B: ChunkId = ChunkId([2; 32]);
 
     fn nodes() -> NodesOfHosts {
-        let of = |host: &str, nodes: &[u32]| (host.to_owned(), nodes.iter().copied().map(NodeKey).collect());
+        let of = |host: &str, nodes: &[u32]| {
+            (host.to_owned(), nodes.iter().copied().map(NodeKey).collect())
+        };
         NodesOfHosts([of("x", &[1, 4]), of("y", &[2]), of("z", &[3])].into())
     }
 

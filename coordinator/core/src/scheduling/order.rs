@@ -1,10 +1,13 @@
-//! The order in which waiting jobs are served: priority, then overdue jobs, then fair share, and preemptible jobs last. The planner, the
-//! dispatchers and the [explanations](places) all walk this order.
+//! The order in which waiting jobs are served: priority, then overdue jobs, then fair share, and
+//! preemptible jobs last. The planner, the dispatchers and the [explanations](places) all walk this
+//! order.
 //!
-//! Priorities and fair share are compared within an account. Between accounts, the job that has waited longest goes first.
+//! Priorities and fair share are compared within an account. Between accounts, the job that has
+//! waited longest goes first.
 //!
-//! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these [groups](group) as it goes, and one
-//! job that cannot start rules out its equals. So the cost grows with the number of groups and decisions, not the number of waiting jobs.
+//! The state keeps each user's jobs sorted and grouped by what they ask for. The order merges these
+//! [groups](group) as it goes, and one job that cannot start rules out its equals. So the cost
+//! grows with the number of groups and decisions, not the number of waiting jobs.
 
 mod group;
 pub mod places;
@@ -19,7 +22,8 @@ use lote_types::model::{AccountId, JobKey, JobOrder, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// First round-robin number that the order gives to jobs; greater than all such numbers in the state.
+/// First round-robin number that the order gives to jobs; greater than all such numbers in the
+/// state.
 const LOCAL_TURN: u64 = 1 << 63;
 
 type MinHeap<T> = BinaryHeap<Reverse<T>>;
@@ -32,10 +36,12 @@ enum Class {
     Preemptible,
 }
 
-/// A job's place in its owner's queue. The job that comes up may try to start one task. Turns are sorted by their fields, in order.
+/// A job's place in its owner's queue. The job that comes up may try to start one task. Turns are
+/// sorted by their fields, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
-    /// Whether the job would borrow beyond its owner's limit. It then goes last, or it would take back the room that it had to give up.
+    /// Whether the job would borrow beyond its owner's limit. It then goes last, or it would take
+    /// back the room that it had to give up.
     is_beyond_limit: bool,
     priority: Reverse<i16>,
     class: Class,
@@ -51,7 +57,8 @@ pub(super) struct Turn {
     pub user: usize,
     /// The group that the job came from; `None` for the extra turn of an overdue job.
     group: Option<usize>,
-    /// Whether the job comes from its group for the first time, so that the group's next job is still to be fetched.
+    /// Whether the job comes from its group for the first time, so that the group's next job is
+    /// still to be fetched.
     pub is_new: bool,
     is_by_age: bool,
 }
@@ -100,7 +107,8 @@ pub(super) enum Verdict {
     Finished,
 }
 
-/// Sort key of a user within an account: the first three fields of the next turn, fair-share score, and the user's index.
+/// Sort key of a user within an account: the first three fields of the next turn, fair-share score,
+/// and the user's index.
 type UserRank = (bool, Reverse<i16>, Class, u64, usize);
 
 struct User {
@@ -124,7 +132,8 @@ pub(super) struct Order<'a> {
 }
 
 impl<'a> Order<'a> {
-    /// Returns an order without jobs. [Charge](Order::charge) the tasks that the state does not count yet, and then [fill](Order::fill) it.
+    /// Returns an order without jobs. [Charge](Order::charge) the tasks that the state does not
+    /// count yet, and then [fill](Order::fill) it.
     pub fn new(now: Timestamp, cluster: &'a Cluster) -> Order<'a> {
         Order {
             now,
@@ -167,8 +176,9 @@ impl<'a> Order<'a> {
         let account = self.users[user].account;
         let (since, job) = self.cluster.overdue_job(account, person, self.now)?;
         let spec = &self.cluster.job(job)?.spec;
-        let pool =
-            pools.iter().position(|view| (view.pool.account, &view.pool.id) == (account, &spec.pool))?;
+        let pool = pools
+            .iter()
+            .position(|view| (view.pool.account, &view.pool.id) == (account, &spec.pool))?;
         Some(Turn {
             is_beyond_limit: false,
             priority: Reverse(spec.priority),
@@ -233,7 +243,8 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// Takes the first job out of the order. Its owner gets no further turn until the caller [settles](Order::settle) this one.
+    /// Takes the first job out of the order. Its owner gets no further turn until the caller
+    /// [settles](Order::settle) this one.
     pub fn next(&mut self) -> Option<Turn> {
         loop {
             let turn = self.pop()?;
@@ -280,7 +291,8 @@ impl<'a> Order<'a> {
         self.line_up(turn.user);
     }
 
-    /// Puts the job back if it may have another task to start, and fetches the next job of its group.
+    /// Puts the job back if it may have another task to start, and fetches the next job of its
+    /// group.
     pub fn settle(&mut self, turn: Turn, verdict: Verdict) {
         // An overdue job has one extra turn. Its ordinary turns serve its further tasks.
         let Some(index) = turn.group else { return self.line_up(turn.user) };

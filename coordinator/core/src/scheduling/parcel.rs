@@ -1,20 +1,24 @@
-//! Builds the message that sends a node its assigned attempts. Data that a job's attempts share is sent once. Does no I/O: the caller reads
-//! the task specs from the store.
+//! Builds the message that sends a node its assigned attempts. Data that a job's attempts share is
+//! sent once. Does no I/O: the caller reads the task specs from the store.
 
 use super::GangMember;
-use crate::state::{ChoreKind, Cluster, ClusterVersion, JobRecord, Run, RunKind, TaskPlace, TaskRecord};
+use crate::state::{
+    ChoreKind, Cluster, ClusterVersion, JobRecord, Run, RunKind, TaskPlace, TaskRecord,
+};
 use lote_types::model::{
-    AccountId, Assignment, AttemptRef, EnvironmentSetting, FAULTS_PROTOCOL, Grant, JobKey, NodeKey, Span,
-    TASK_HOOK_LIMIT_MS, VisibleGpus, task_directory,
+    AccountId, Assignment, AttemptRef, EnvironmentSetting, FAULTS_PROTOCOL, Grant, JobKey, NodeKey,
+    Span, TASK_HOOK_LIMIT_MS, VisibleGpus, task_directory,
 };
 use lote_types::protocol::host::{LeaderMessage, Part, SharedJobData, TaskChunk, TaskLaunch};
 use lote_types::spec::TaskSpec;
 use lote_types::spec::slurm::Order;
 
-/// Environment variables that hold the directory and the working directory of the job's preparation task.
+/// Environment variables that hold the directory and the working directory of the job's preparation
+/// task.
 const PREPARATION_SETTINGS: [&str; 2] = ["AZ_BATCH_JOB_PREP_DIR", "AZ_BATCH_JOB_PREP_WORKING_DIR"];
 
-/// Key of a job's shared launch data: the job, and whether the data is for its preparation task, which gets a separate copy.
+/// Key of a job's shared launch data: the job, and whether the data is for its preparation task,
+/// which gets a separate copy.
 type JobPartKey = (JobKey, bool);
 
 /// Environment variable that tells a task how often it has started before; unset the first time.
@@ -26,7 +30,8 @@ pub struct AttemptLaunch {
     pub launch: AttemptRef,
     pub account: AccountId,
     pub job: JobKey,
-    /// Whether the attempt is the job's preparation task, which does not get the `AZ_BATCH_JOB_PREP_*` variables.
+    /// Whether the attempt is the job's preparation task, which does not get the
+    /// `AZ_BATCH_JOB_PREP_*` variables.
     is_preparation: bool,
     slots: u16,
     wall_clock_ms: Option<u64>,
@@ -39,14 +44,16 @@ pub struct AttemptLaunch {
     assignment: Option<Box<Assignment>>,
     /// The job's Slurm resource request, if `scontrol update` has changed the job's size.
     resized: Option<Box<Order>>,
-    /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the caller reads from the store.
+    /// The spec of a job preparation or release task; `None` for an ordinary task, whose spec the
+    /// caller reads from the store.
     pub spec: Option<TaskSpec>,
     /// For a multi-node task: the attempt of the whole task, and the data for this node.
     pub member: Option<(AttemptRef, GangMember)>,
 }
 
 impl AttemptLaunch {
-    /// Returns the attempt whose spec must be read from the store: for a subtask, the attempt of its multi-node task.
+    /// Returns the attempt whose spec must be read from the store: for a subtask, the attempt of
+    /// its multi-node task.
     pub fn whole(&self) -> AttemptRef {
         self.member.as_ref().map_or(self.launch, |(attempt, _)| *attempt)
     }
@@ -83,8 +90,9 @@ impl LaunchBatch {
         LaunchBatch { hot, parts }
     }
 
-    /// Builds the `Run` message. `spec` returns an attempt's spec and its role (whole task, coordination or main command), or `None` to
-    /// omit the attempt. Returns `None` if no attempt is left.
+    /// Builds the `Run` message. `spec` returns an attempt's spec and its role (whole task,
+    /// coordination or main command), or `None` to omit the attempt. Returns `None` if no attempt
+    /// is left.
     pub fn into_message(
         mut self,
         node: NodeKey,
@@ -101,7 +109,9 @@ impl LaunchBatch {
                 spec.environment.retain(|setting| setting.name != name);
                 spec.environment.push(EnvironmentSetting { name, value });
             }
-            if let Some(order) = spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut()) {
+            if let Some(order) =
+                spec.process.as_mut().and_then(|process| process.slurm.as_deref_mut())
+            {
                 // The time limit and the size may have changed since the task was stored.
                 order.time_limit_s = one.wall_clock_ms.map(|ms| ms.div_ceil(1_000));
                 if let Some(resized) = &one.resized {
@@ -114,12 +124,15 @@ impl LaunchBatch {
                 assignment.needed_folder = own.needed_folder;
             }
             let key = (one.job, one.is_preparation);
-            let Some((_, place)) = self.parts.iter_mut().find(|(known, _)| *known == key) else { continue };
+            let Some((_, place)) = self.parts.iter_mut().find(|(known, _)| *known == key) else {
+                continue;
+            };
             let job = match place {
                 JobPartRef::Sent(job) => *job,
                 JobPartRef::Here(_) => {
                     let job = chunk.jobs.len() as u32;
-                    if let JobPartRef::Here(part) = std::mem::replace(place, JobPartRef::Sent(job)) {
+                    if let JobPartRef::Here(part) = std::mem::replace(place, JobPartRef::Sent(job))
+                    {
                         chunk.jobs.push(part);
                     }
                     job
@@ -153,15 +166,19 @@ fn part(cluster: &Cluster, job: JobKey, is_preparation: bool) -> Option<SharedJo
     forget_preparation(&mut environment);
     if let Some(preparation) = spec.preparation.as_ref().filter(|_| !is_preparation) {
         // The node expands `$AZ_BATCH_NODE_ROOT_DIR`.
-        let directory = format!("$AZ_BATCH_NODE_ROOT_DIR/{}", task_directory(id, &preparation.spec.id));
+        let directory =
+            format!("$AZ_BATCH_NODE_ROOT_DIR/{}", task_directory(id, &preparation.spec.id));
         let working = format!("{directory}/wd");
         let settings = PREPARATION_SETTINGS.into_iter().zip([directory, working]);
-        environment.extend(settings.map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value }));
+        environment.extend(
+            settings.map(|(name, value)| EnvironmentSetting { name: name.to_owned(), value }),
+        );
     }
     Some(SharedJobData { job_id: id.as_str().into(), environment })
 }
 
-/// Collects one attempt's launch data. Returns `None` for an attempt that was taken back or has started since its launch was decided.
+/// Collects one attempt's launch data. Returns `None` for an attempt that was taken back or has
+/// started since its launch was decided.
 fn launch_of(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
     match cluster.run(attempt).filter(Run::is_to_start)?.kind {
         RunKind::Task => task_launch(cluster, cluster.task(attempt.task)?, attempt),
@@ -172,7 +189,8 @@ fn launch_of(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
 
 fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let member = GangMember::of(cluster, task, None);
-    // Deduct the time already used: the time limit of Azure's multi-instance task counts from its coordination command.
+    // Deduct the time already used: the time limit of Azure's multi-instance task counts from its
+    // coordination command.
     let used_ms = match (&member, task.started) {
         (Some(_), Some(started)) if !cluster.job(task.job)?.spec.faults.is_native() => {
             cluster.clock().since_ms(started)
@@ -185,9 +203,14 @@ fn task_launch(cluster: &Cluster, task: &TaskRecord, attempt: AttemptRef) -> Opt
         account: task.account,
         job: task.job,
         is_preparation: false,
-        // A multi-node task's main command needs no slot: its subtask on the same node already holds one.
+        // A multi-node task's main command needs no slot: its subtask on the same node already
+        // holds one.
         slots: if member.is_some() { 0 } else { task.slots },
-        wall_clock_ms: task.constraints.max_wall_clock.as_limit_ms().map(|ms| ms.saturating_sub(used_ms)),
+        wall_clock_ms: task
+            .constraints
+            .max_wall_clock
+            .as_limit_ms()
+            .map(|ms| ms.saturating_sub(used_ms)),
         retention_ms: task.constraints.retention.as_limit_ms(),
         last_try: task.constraints.is_last_try(task.retry_count),
         grant: cluster.grant_of(task.key, task.last_node),
@@ -209,14 +232,21 @@ fn resized(cluster: &Cluster, task: &TaskRecord) -> Option<Box<Order>> {
     Some(order)
 }
 
-/// Returns how often the task has started before. Below cluster version 11, restarts after a lost host count as one at most.
+/// Returns how often the task has started before. Below cluster version 11, restarts after a lost
+/// host count as one at most.
 fn restarts(cluster: &Cluster, task: &TaskRecord) -> u32 {
-    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination command has set that field.
+    // Ignore `started` while a multi-node task is coordinating: the current attempt's coordination
+    // command has set that field.
     let has_run = task.started.is_some() && !matches!(task.place, TaskPlace::Coordinating { .. });
     cluster.restart_count(task).max((has_run && cluster.version() < ClusterVersion::V11).into())
 }
 
-fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32) -> Option<Box<Assignment>> {
+fn assignment(
+    cluster: &Cluster,
+    task: &TaskRecord,
+    node: NodeKey,
+    restarts: u32,
+) -> Option<Box<Assignment>> {
     Some(Box::new(Assignment {
         outlives_lease: cluster.outlives_lease(task.key, node),
         restarts,
@@ -225,14 +255,16 @@ fn assignment(cluster: &Cluster, task: &TaskRecord, node: NodeKey, restarts: u32
     }))
 }
 
-/// The assignment data shared by all attempts of a job on a node; `None` if the node's worker cannot read it.
+/// The assignment data shared by all attempts of a job on a node; `None` if the node's worker
+/// cannot read it.
 fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<Assignment> {
     let node = cluster.node(node).filter(|node| cluster.host_speaks(node.host, FAULTS_PROTOCOL))?;
     let spec = &cluster.job(job)?.spec;
     let pool = &cluster.pool(node.pool)?.spec;
     let owner = cluster.owner(job);
     let is_native = spec.faults.is_native();
-    let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines)) {
+    let gpus = if spec.slurm.is_some() || (owner.is_some() && (is_native || pool.follows_machines))
+    {
         VisibleGpus::Nothing
     } else if is_native {
         VisibleGpus::Free
@@ -256,15 +288,21 @@ fn assignment_of_job(cluster: &Cluster, job: JobKey, node: NodeKey) -> Option<As
 fn subtask_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch> {
     let subtask = cluster.subtask(attempt.task)?;
     let task = cluster.task(subtask.task)?;
-    // A subtask waits for the prologs of the other machines, which do not count towards the time limit.
-    let spare_ms = if cluster.job(task.job)?.spec.faults.is_native() { TASK_HOOK_LIMIT_MS } else { 0 };
+    // A subtask waits for the prologs of the other machines, which do not count towards the time
+    // limit.
+    let spare_ms =
+        if cluster.job(task.job)?.spec.faults.is_native() { TASK_HOOK_LIMIT_MS } else { 0 };
     Some(AttemptLaunch {
         launch: attempt,
         account: subtask.account,
         job: subtask.job,
         is_preparation: false,
         slots: 1,
-        wall_clock_ms: task.constraints.max_wall_clock.as_limit_ms().map(|ms| ms.saturating_add(spare_ms)),
+        wall_clock_ms: task
+            .constraints
+            .max_wall_clock
+            .as_limit_ms()
+            .map(|ms| ms.saturating_add(spare_ms)),
         retention_ms: task.constraints.retention.as_limit_ms(),
         last_try: true,
         grant: cluster.grant_of(task.key, Some(subtask.node)),
@@ -280,7 +318,8 @@ fn chore_launch(cluster: &Cluster, attempt: AttemptRef) -> Option<AttemptLaunch>
     let chore = cluster.chore(attempt.task)?;
     let job = &cluster.job(chore.job)?.spec;
     let (spec, wall_clock, retention) = match chore.kind {
-        // Tasks and the job release task may use the preparation task's files until the job is deleted.
+        // Tasks and the job release task may use the preparation task's files until the job is
+        // deleted.
         ChoreKind::Preparation => {
             let task = job.preparation.as_ref()?;
             (task.spec.clone(), task.constraints.max_wall_clock, Span::UNLIMITED)

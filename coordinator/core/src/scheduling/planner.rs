@@ -1,13 +1,16 @@
-//! The planner: which of the tasks that claim cores, memory or GPUs start now, and on which machines (`docs/scheduling.md`).
+//! The planner: which of the tasks that claim cores, memory or GPUs start now, and on which
+//! machines (`docs/scheduling.md`).
 //!
-//! A plan goes through the waiting tasks of all pools in one [order](super::order). A task starts on the machine that [fits best](machines).
-//! The first task that fits nowhere [reserves](reservations) the machines on which it can start soonest, and later tasks start there
-//! only if they do not delay it ([backfilling](backfill)). *Plain* tasks, which take only slots, take part while their pool has such tasks
-//! waiting. They respect reservations, but make none.
+//! A plan goes through the waiting tasks of all pools in one [order](super::order). A task starts
+//! on the machine that [fits best](machines). The first task that fits nowhere
+//! [reserves](reservations) the machines on which it can start soonest, and later tasks start there
+//! only if they do not delay it ([backfilling](backfill)). *Plain* tasks, which take only slots,
+//! take part while their pool has such tasks waiting. They respect reservations, but make none.
 //!
-//! A plan is a function of the replicated state and the time, and is never stored. So the dispatchers of all pools, the next leader, and
-//! every coordinator that tells users when their jobs start come to the same reservations without sharing anything. A dispatcher carries
-//! out the part of the plan that is in its own pool.
+//! A plan is a function of the replicated state and the time, and is never stored. So the
+//! dispatchers of all pools, the next leader, and every coordinator that tells users when their
+//! jobs start come to the same reservations without sharing anything. A dispatcher carries out the
+//! part of the plan that is in its own pool.
 
 mod backfill;
 mod division;
@@ -67,7 +70,8 @@ pub struct Start {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub starts: Vec<Start>,
-    /// Jobs whose next task fits a machine's free resources, but finds too few free slots on the node there.
+    /// Jobs whose next task fits a machine's free resources, but finds too few free slots on the
+    /// node there.
     pub short_of_slots: BTreeSet<JobKey>,
     /// Nodes whose slots are collected for a task that needs several.
     pub reserved_nodes: BTreeSet<NodeKey>,
@@ -78,7 +82,8 @@ pub struct Plan {
 /// Why the planner runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// To start tasks. Reservations are computed only once a later task fits, which keeps planning cheap on a full cluster.
+    /// To start tasks. Reservations are computed only once a later task fits, which keeps planning
+    /// cheap on a full cluster.
     Dispatch,
     Forecast,
     MakeRoom,
@@ -94,8 +99,13 @@ pub fn plan(now: Timestamp, cluster: &Cluster, local: &LocalView) -> Plan {
     Planner::new(now, cluster, Some(local), Purpose::Dispatch).run().plan
 }
 
-/// Returns the running attempts to preempt now, grouped by the waiting job that needs their resources.
-pub fn make_room(now: Timestamp, cluster: &Cluster, local: &LocalView) -> BTreeMap<JobKey, Vec<AttemptRef>> {
+/// Returns the running attempts to preempt now, grouped by the waiting job that needs their
+/// resources.
+pub fn make_room(
+    now: Timestamp,
+    cluster: &Cluster,
+    local: &LocalView,
+) -> BTreeMap<JobKey, Vec<AttemptRef>> {
     Planner::new(now, cluster, Some(local), Purpose::MakeRoom).run().victims.by_waiter
 }
 
@@ -109,7 +119,8 @@ struct Planner<'a> {
     ready: ReadyTasks<'a>,
     machines: Machines<'a>,
     reservations: Reservations<'a>,
-    /// Units of named concurrency limits that this plan has allocated to starting tasks or reserved for overdue tasks.
+    /// Units of named concurrency limits that this plan has allocated to starting tasks or reserved
+    /// for overdue tasks.
     limits: HeldResources,
     /// For each user of the order, the number of tasks that were tried and not started.
     misses: BTreeMap<usize, usize>,
@@ -148,7 +159,9 @@ impl<'a> Planner<'a> {
 
     /// Counts the dispatcher's unapplied assignments as started. Their slots are counted already.
     fn book_proposed(&mut self, local: &LocalView) {
-        let Some(pool) = self.pools.iter().position(|view| view.pool.key == local.pool) else { return };
+        let Some(pool) = self.pools.iter().position(|view| view.pool.key == local.pool) else {
+            return;
+        };
         for (key, nodes) in local.proposed {
             let Some(task) = self.pools[pool].waiting_task(*key) else { continue };
             self.ready.note_start(task.record);
@@ -184,7 +197,9 @@ impl<'a> Planner<'a> {
     /// Starts the job's next task, or notes why the task waits.
     fn serve(&mut self, turn: Turn) -> Verdict {
         let view = self.pools[turn.pool];
-        let Some(task) = self.ready.next(self.cluster, &view, turn.job) else { return Verdict::Finished };
+        let Some(task) = self.ready.next(self.cluster, &view, turn.job) else {
+            return Verdict::Finished;
+        };
         let lacks = Verdict::Lacks(task.width());
         if task.is_typical && self.order.is_known_to_lack(turn, task.width()) {
             return self.wait(turn, &task, Verdict::Waits);
@@ -213,7 +228,8 @@ impl<'a> Planner<'a> {
         self.block(turn, &task, Verdict::TooLong(task.width(), length))
     }
 
-    /// Serves a multi-node task in a pool of slots. If the task waits, its dispatcher gathers nodes for it.
+    /// Serves a multi-node task in a pool of slots. If the task waits, its dispatcher gathers nodes
+    /// for it.
     fn serve_on_empty_nodes(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Verdict {
         let held = self.order.held(task.record.account, task.owner);
         let fitting = self.machines.fitting(&self.pools[turn.pool], turn, task, held);
@@ -236,7 +252,8 @@ impl<'a> Planner<'a> {
         self.machines.best(&self.pools[turn.pool], turn, task, held, near)
     }
 
-    /// Handles a task that can start nowhere now: it is divided, preempts other tasks, or reserves machines and waits with `verdict`.
+    /// Handles a task that can start nowhere now: it is divided, preempts other tasks, or reserves
+    /// machines and waits with `verdict`.
     fn block(&mut self, turn: Turn, task: &WaitingTask<'a>, verdict: Verdict) -> Verdict {
         if task.ranks.is_some() {
             return self.serve_in_parts(turn, task, verdict);
@@ -267,7 +284,8 @@ impl<'a> Planner<'a> {
             self.plan.short_of_slots.insert(turn.job);
         }
         self.reservations.note_blocked(turn, *task);
-        // The dispatcher must know reserved slots even if no later task fits, because it prefetches tasks.
+        // The dispatcher must know reserved slots even if no later task fits, because it prefetches
+        // tasks.
         let collects_slots = counts_slots && (task.needs.slots > 1 || task.needs.is_alone);
         if self.purpose != Purpose::Dispatch || collects_slots {
             self.reserve_for_blocked();
@@ -289,7 +307,8 @@ impl<'a> Planner<'a> {
         *self.misses.entry(turn.user).or_default() += 1;
         if turn.is_overdue() {
             // Charge this task's units of named limits now, so that no later task takes them.
-            let site = self.machines.suitable(&self.pools[turn.pool], turn.pool, &task.part(1)).next();
+            let site =
+                self.machines.suitable(&self.pools[turn.pool], turn.pool, &task.part(1)).next();
             self.charge(turn.pool, task, site);
         }
         self.ready.pass(task);
@@ -304,8 +323,9 @@ impl<'a> Planner<'a> {
     /// Adds a task to the usage of its named concurrency limits and of its owner.
     fn charge(&mut self, pool: usize, task: &WaitingTask<'a>, primary: Option<SiteIndex>) {
         let view = &self.pools[pool];
-        let work =
-            primary.map(|site| view.task_work(task, self.machines.node(site).record.key)).unwrap_or_default();
+        let work = primary
+            .map(|site| view.task_work(task, self.machines.node(site).record.key))
+            .unwrap_or_default();
         self.charge_work(pool, task, work);
     }
 

@@ -1,7 +1,8 @@
 //! Replays a job log through the production state machine and dispatcher, from event to event.
 //!
-//! There are no hosts, no network and no heartbeats: a task starts the moment it is assigned, and ends after its recorded run time. A
-//! preempted task takes its whole grace time, and later starts from the beginning. So a year of a real cluster takes seconds.
+//! There are no hosts, no network and no heartbeats: a task starts the moment it is assigned, and
+//! ends after its recorded run time. A preempted task takes its whole grace time, and later starts
+//! from the beginning. So a year of a real cluster takes seconds.
 
 use super::{Decision, Dispatcher};
 use crate::state::command::{Admission, FirstTasks, TaskAdd, WholeJob};
@@ -10,21 +11,24 @@ use crate::state::people::OWNER;
 use crate::state::preemption::PREEMPTED_AFTER_MS;
 use crate::state::version::NEWEST;
 use crate::state::{
-    Action, Batch, Cluster, Command, Event, INSTANCES_MAX, IdempotencyKey, Outcome, Refusal, Replacing, Stamp,
+    Action, Batch, Cluster, Command, Event, INSTANCES_MAX, IdempotencyKey, Outcome, Refusal,
+    Replacing, Stamp,
 };
 use lote_types::model::{
-    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, Demand, HostCapacity, IdleQuestion,
-    IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, Others, PoolId, PoolRules, Resources, Span,
-    TaskConstraints, TaskId, TaskKey, TaskTies, Timestamp,
+    AccountId, AllTasksAction, AttemptOutcome, AttemptRef, BootId, Demand, HostCapacity,
+    IdleQuestion, IdleReport, IdleSpan, JobId, Machine, MemberRole, NodeKey, Others, PoolId,
+    PoolRules, Resources, Span, TaskConstraints, TaskId, TaskKey, TaskTies, Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, NodePhase};
 use lote_types::spec::{JobSpec, MultiInstance, PoolRulesPatch, PoolSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const ACCOUNT: AccountId = AccountId(1);
-/// The start time of a replay. The value is arbitrary, but must not be the default, which means "never" in the state.
+/// The start time of a replay. The value is arbitrary, but must not be the default, which means
+/// "never" in the state.
 const BEGIN: Timestamp = Timestamp(1_700_000_000_000);
-/// While jobs wait, a plan is made at least this often, because jobs become overdue without an event.
+/// While jobs wait, a plan is made at least this often, because jobs become overdue without an
+/// event.
 const PLAN_EVERY_MS: u64 = 600_000;
 /// The default grace time of a worker.
 const GRACE_MS: u64 = 5_000;
@@ -105,8 +109,8 @@ pub enum ReplayError {
     SetUp,
 }
 
-/// Divides a job's resources evenly among machines: as many as in the log if possible, or else the fewest that can hold them. Returns their
-/// number and the share of each.
+/// Divides a job's resources evenly among machines: as many as in the log if possible, or else the
+/// fewest that can hold them. Returns their number and the share of each.
 fn spread(job: &LoggedJob, machines: &[Resources]) -> Result<(u16, Resources), LeftOut> {
     let share = |count: u32| Resources {
         cores: job.resources.cores.max(1).div_ceil(count),
@@ -138,7 +142,8 @@ pub fn replay(
 
     let mut indexes: Vec<usize> = (0..jobs.len()).collect();
     indexes.sort_by_key(|index| jobs[*index].submit_ms);
-    let mut arrivals = indexes.chunk_by(|one, other| jobs[*one].is_sibling_of(&jobs[*other])).peekable();
+    let mut arrivals =
+        indexes.chunk_by(|one, other| jobs[*one].is_sibling_of(&jobs[*other])).peekable();
     let time_of = |elements: &&[usize]| BEGIN.plus_ms(jobs[elements[0]].submit_ms);
 
     while let Some(now) = replay.next_time(arrivals.peek().map(time_of)) {
@@ -203,15 +208,27 @@ impl<'a> Replay<'a> {
         }
         let spec = PoolSpec::new(replay.pool.clone(), WHOLE_MACHINE.to_owned());
         replay.apply(Action::PoolAdd {
-            spec: Box::new(PoolSpec { follows_machines: true, task_slots_per_node: SLOTS_MAX, ..spec }),
+            spec: Box::new(PoolSpec {
+                follows_machines: true,
+                task_slots_per_node: SLOTS_MAX,
+                ..spec
+            }),
         })?;
         let pool = replay.cluster.pool_by_id(ACCOUNT, &replay.pool).ok_or(ReplayError::SetUp)?.key;
         replay.dispatcher = Dispatcher::new(pool);
         for host in replay.cluster.hosts_for(pool) {
-            let grant = Action::NodeGrant { pool, host, node_id: format!("node-{host}"), dedicated: true };
-            let Outcome::NodeGranted(node) = replay.apply(grant)? else { return Err(ReplayError::SetUp) };
+            let grant =
+                Action::NodeGrant { pool, host, node_id: format!("node-{host}"), dedicated: true };
+            let Outcome::NodeGranted(node) = replay.apply(grant)? else {
+                return Err(ReplayError::SetUp);
+            };
             for phase in [NodePhase::Starting, NodePhase::Ready] {
-                replay.apply(Action::NodeReport { node, phase, start_task: None, errors: Vec::new() })?;
+                replay.apply(Action::NodeReport {
+                    node,
+                    phase,
+                    start_task: None,
+                    errors: Vec::new(),
+                })?;
             }
             replay.dispatcher.on_ask(node, SLOTS_MAX.into());
         }
@@ -221,7 +238,10 @@ impl<'a> Replay<'a> {
     fn set_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
         self.reclaim_idle_ms =
             policy.rules.reclaim_idle_s.flatten().map(|seconds| u64::from(seconds) * 1_000);
-        self.apply(Action::PoolRulesSet { pool: self.pool.clone(), patch: Box::new(policy.rules.clone()) })?;
+        self.apply(Action::PoolRulesSet {
+            pool: self.pool.clone(),
+            patch: Box::new(policy.rules.clone()),
+        })?;
         for (name, each) in &policy.limits {
             self.apply(Action::LimitEach { name: name.clone(), each: Some(*each) })?;
         }
@@ -236,7 +256,10 @@ impl<'a> Replay<'a> {
         if self.cluster.planned_pools().next().is_none() {
             return Some(event);
         }
-        [event, self.now.plus_ms(PLAN_EVERY_MS)].into_iter().chain(self.protections.first().copied()).min()
+        [event, self.now.plus_ms(PLAN_EVERY_MS)]
+            .into_iter()
+            .chain(self.protections.first().copied())
+            .min()
     }
 
     fn join(&mut self, name: &str, has: Resources) -> Result<Outcome, Refusal> {
@@ -258,7 +281,8 @@ impl<'a> Replay<'a> {
             replacing: Replacing::AtOnce,
         })?;
         let labels = vec![Machine { id: name.clone(), has }.label()];
-        let capacity = HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 0, labels };
+        let capacity =
+            HostCapacity { cores: has.cores, memory_mib: has.memory_mib, disk_mib: 0, labels };
         self.apply(Action::HostJoined {
             peer,
             name,
@@ -272,9 +296,11 @@ impl<'a> Replay<'a> {
 
     fn apply(&mut self, action: Action) -> Result<Outcome, Refusal> {
         self.commands += 1;
-        let command = Command { account: ACCOUNT, key: IdempotencyKey(self.commands.into()), action };
+        let command =
+            Command { account: ACCOUNT, key: IdempotencyKey(self.commands.into()), action };
         let mut batch = Batch::default();
-        let reply = self.cluster.apply(Stamp { index: self.commands, now: self.now }, &command, &mut batch);
+        let reply =
+            self.cluster.apply(Stamp { index: self.commands, now: self.now }, &command, &mut batch);
         self.events.extend(batch.events);
         reply
     }
@@ -295,7 +321,9 @@ impl<'a> Replay<'a> {
                 ..Demand::default()
             })),
             is_interactive: logged.is_interactive,
-            others: Others::new([(OWNER.to_owned(), logged.user.as_str().into())].into_iter().collect()),
+            others: Others::new(
+                [(OWNER.to_owned(), logged.user.as_str().into())].into_iter().collect(),
+            ),
             ..JobSpec::new(id.clone(), self.pool.clone())
         };
         let gang = MultiInstance {
@@ -325,7 +353,10 @@ impl<'a> Replay<'a> {
 
         let job = self.cluster.job_by_id(ACCOUNT, &id).ok_or(ReplayError::SetUp)?.key;
         for (number, index) in (0..).zip(elements) {
-            let task = self.cluster.task_by_id(job, &TaskId::of_number(number)).ok_or(ReplayError::SetUp)?;
+            let task = self
+                .cluster
+                .task_by_id(job, &TaskId::of_number(number))
+                .ok_or(ReplayError::SetUp)?;
             self.indexes.insert(task.key, *index);
         }
         Ok(())
@@ -350,13 +381,16 @@ impl<'a> Replay<'a> {
         self.act_as_hosts()
     }
 
-    /// When the latest run of a task leaves its GPUs idle; `None` if it never does, or the pool does not care.
+    /// When the latest run of a task leaves its GPUs idle; `None` if it never does, or the pool
+    /// does not care.
     fn idle_span(&self, task: TaskKey) -> Option<IdleSpan> {
         let allowed_ms = self.reclaim_idle_ms?;
-        let index = *self.indexes.get(&self.cluster.subtask(task).map_or(task, |subtask| subtask.task))?;
+        let index =
+            *self.indexes.get(&self.cluster.subtask(task).map_or(task, |subtask| subtask.task))?;
         let logged = &self.jobs[index];
-        let busy_ms =
-            logged.busy_ms.filter(|busy_ms| *busy_ms < logged.run_ms && logged.resources.gpus > 0)?;
+        let busy_ms = logged
+            .busy_ms
+            .filter(|busy_ms| *busy_ms < logged.run_ms && logged.resources.gpus > 0)?;
 
         let since = BEGIN.plus_ms(self.results[index].ok()?.start_ms + busy_ms);
         Some(IdleSpan { since, until: since.plus_ms(allowed_ms) })
@@ -373,7 +407,9 @@ impl<'a> Replay<'a> {
     }
 
     fn report_idle_due(&mut self) -> Result<(), Refusal> {
-        while let Some(&(_, node, attempt)) = self.idle_reports.first().filter(|(at, ..)| *at <= self.now) {
+        while let Some(&(_, node, attempt)) =
+            self.idle_reports.first().filter(|(at, ..)| *at <= self.now)
+        {
             self.idle_reports.pop_first();
             self.report_idle(node, attempt, None)?;
         }
@@ -389,7 +425,9 @@ impl<'a> Replay<'a> {
                     self.apply(action)?;
                 }
                 match decision {
-                    Decision::Assign { node, tasks } => self.dispatcher.on_assign_result(node, &tasks),
+                    Decision::Assign { node, tasks } => {
+                        self.dispatcher.on_assign_result(node, &tasks)
+                    }
                     Decision::AssignGang { task, .. } => self.dispatcher.on_gang_result(task),
                     _ => {}
                 }
@@ -460,9 +498,15 @@ impl<'a> Replay<'a> {
     }
 
     /// Ends a preempted or idle task after the grace time, and a subtask at once.
-    fn kill(&mut self, node: NodeKey, attempt: AttemptRef, reason: KillReason) -> Result<(), Refusal> {
+    fn kill(
+        &mut self,
+        node: NodeKey,
+        attempt: AttemptRef,
+        reason: KillReason,
+    ) -> Result<(), Refusal> {
         let killed = AttemptOutcome::Killed { exit_code: None };
-        let Some(Ok(run)) = self.indexes.get(&attempt.task).map(|index| &mut self.results[*index]) else {
+        let Some(Ok(run)) = self.indexes.get(&attempt.task).map(|index| &mut self.results[*index])
+        else {
             return self.report(node, attempt, Some(killed)).map(drop);
         };
 

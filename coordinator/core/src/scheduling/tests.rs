@@ -1,5 +1,6 @@
-//! Closed-loop test: the state, the allocator and the dispatcher run against simulated hosts that fail, restart and forget tasks, while
-//! some proposals get lost. In every run, each task must end, no task may succeed twice, and pools must reach their targets.
+//! Closed-loop test: the state, the allocator and the dispatcher run against simulated hosts that
+//! fail, restart and forget tasks, while some proposals get lost. In every run, each task must end,
+//! no task may succeed twice, and pools must reach their targets.
 
 use super::{Allocation, Allocator, Decision, Dispatcher};
 use crate::state::command::{Action, TaskAdd};
@@ -15,7 +16,8 @@ pub(super) struct Dice(pub u64);
 
 impl Dice {
     pub fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % n
     }
 }
@@ -79,7 +81,9 @@ impl Loop {
                 continue;
             }
             let granted = match (self.act(decision.action()), decision) {
-                (Ok(Outcome::NodeGranted(node)), _) | (Ok(_), Allocation::Return { node, .. }) => node,
+                (Ok(Outcome::NodeGranted(node)), _) | (Ok(_), Allocation::Return { node, .. }) => {
+                    node
+                }
                 _ => continue,
             };
             self.nodes.insert(granted, FakeNode::default());
@@ -100,7 +104,8 @@ impl Loop {
         for decision in self.dispatcher.plan(self.w.now, &self.w.cluster) {
             match decision {
                 Decision::Assign { node, tasks } => {
-                    // One proposal in six is lost. A lost answer is not simulated: the host would just get the chunk later.
+                    // One proposal in six is lost. A lost answer is not simulated: the host would
+                    // just get the chunk later.
                     if self.dice.below(6) > 0
                         && let Ok(Outcome::Assigned(given)) =
                             self.act(Action::Assign { node, tasks: tasks.clone() })
@@ -155,13 +160,16 @@ impl Loop {
             loop {
                 let fake = self.nodes.get_mut(&node).expect("a node");
                 let used: u32 = fake.running.iter().map(|(_, slots)| slots).sum();
-                let fits = fake.queue.front().is_some_and(|(_, slots)| used + slots <= u32::from(SLOTS));
+                let fits =
+                    fake.queue.front().is_some_and(|(_, slots)| used + slots <= u32::from(SLOTS));
                 let Some(next) = fake.queue.pop_front_if(|_| fits) else { break };
                 fake.running.push(next);
                 self.w.report(node, next.0, true, None);
             }
             while self.dice.below(3) > 0 {
-                let Some((attempt, _)) = self.nodes.get_mut(&node).and_then(|fake| fake.running.pop()) else {
+                let Some((attempt, _)) =
+                    self.nodes.get_mut(&node).and_then(|fake| fake.running.pop())
+                else {
                     break;
                 };
                 let outcome = match self.dice.below(10) {
@@ -227,7 +235,8 @@ impl Loop {
                 _ => {}
             }
         }
-        let due: Vec<_> = self.w.cluster.deadlines().take_while(|(at, _)| *at <= self.w.now).collect();
+        let due: Vec<_> =
+            self.w.cluster.deadlines().take_while(|(at, _)| *at <= self.w.now).collect();
         for (_, deadline) in due {
             if let Deadline::Retry(task) = deadline {
                 let _ = self.act(Action::RetryDue { tasks: vec![task] });
@@ -266,7 +275,10 @@ fn run(seed: u64) -> u32 {
     for n in 0..60 {
         let job = ["a", "b", "c"][n % 3];
         let slots = 1 + l.dice.below(u64::from(SLOTS)) as u16;
-        l.w.task_with(job, TaskAdd { slots, max_retry_count: Some(-1), ..task_add(&format!("t{n}")) });
+        l.w.task_with(
+            job,
+            TaskAdd { slots, max_retry_count: Some(-1), ..task_add(&format!("t{n}")) },
+        );
     }
     let mut preempted = 0;
     for n in 0..80 {
@@ -292,13 +304,18 @@ fn run(seed: u64) -> u32 {
         jobs && counts.total(false) == 3 && counts.of(false, NodeState::Preempted) == 0
     };
     while !is_settled(&l) {
-        if l.w.cluster.pool(l.w.pool_key("urgent")).is_some_and(|pool| pool.spec.target_dedicated > 0) {
+        if l.w
+            .cluster
+            .pool(l.w.pool_key("urgent"))
+            .is_some_and(|pool| pool.spec.target_dedicated > 0)
+        {
             let _ = l.w.resize("urgent", 0, DeallocationOption::Requeue);
         }
         l.step(true);
         steps += 1;
         let stuck = || {
-            let waiting = l.w.cluster.all_tasks().filter(|task| task.state() != TaskState::Completed);
+            let waiting =
+                l.w.cluster.all_tasks().filter(|task| task.state() != TaskState::Completed);
             waiting
                 .map(|task| format!("{task:?}: {:?}", l.w.cluster.explain_task(task.key)))
                 .collect::<Vec<_>>()
@@ -306,16 +323,23 @@ fn run(seed: u64) -> u32 {
         assert!(steps < 1_000, "seed {seed} is stuck:\n{}", stuck().join("\n"));
     }
     for task in l.w.cluster.all_tasks() {
-        let faults =
-            task.failure.as_ref().is_some_and(|failure| failure.code == "MaxInternalRetryCountReached");
+        let faults = task
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.code == "MaxInternalRetryCountReached");
         assert!(task.exit_code == Some(0) || faults, "seed {seed}: {task:?}");
-        // A result reported before the host was lost is final; only a task without a reported result may run again.
+        // A result reported before the host was lost is final; only a task without a reported
+        // result may run again.
         let ends = l.ends.get(&task.key).copied().unwrap_or(0);
         assert!(ends == 1 || faults, "seed {seed}: task {} ran {ends} times to its end", task.key);
     }
     let pool = l.w.cluster.pool(l.w.pool_key("p")).expect("the pool");
     assert_eq!(pool.allocation, AllocationState::Steady, "seed {seed}");
-    assert_eq!(l.w.cluster.node_counts(pool.key).total(true), pool.spec.target_dedicated, "seed {seed}");
+    assert_eq!(
+        l.w.cluster.node_counts(pool.key).total(true),
+        pool.spec.target_dedicated,
+        "seed {seed}"
+    );
     assert_eq!(l.dispatcher.in_flight(), 0);
     preempted
 }

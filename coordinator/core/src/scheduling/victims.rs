@@ -1,7 +1,8 @@
 //! Chooses the running tasks to preempt, whether for resources, for slots or for a job manager.
 //!
-//! On a node, idle tasks go first, then the lowest priority, then the youngest task. A victim must hold something that the waiting task
-//! lacks, and no task is preempted unless the waiting task then fits. `state::preemption` says which tasks may be victims at all.
+//! On a node, idle tasks go first, then the lowest priority, then the youngest task. A victim must
+//! hold something that the waiting task lacks, and no task is preempted unless the waiting task
+//! then fits. `state::preemption` says which tasks may be victims at all.
 
 use super::footprint::Footprint;
 use crate::state::preemption::Victim;
@@ -28,7 +29,8 @@ fn worth(victim: &Victim) -> (bool, i16) {
 }
 
 impl Occupancy {
-    /// `taken` must leave out the tasks that are already ending, so that their room is not freed twice.
+    /// `taken` must leave out the tasks that are already ending, so that their room is not freed
+    /// twice.
     pub fn new(
         now: Timestamp,
         has: Footprint,
@@ -36,7 +38,8 @@ impl Occupancy {
         mut candidates: Vec<(Victim, Footprint)>,
     ) -> Occupancy {
         candidates.retain(|(victim, _)| now >= victim.earliest());
-        candidates.sort_by_key(|(victim, _)| (worth(victim), Reverse((victim.started, victim.attempt))));
+        candidates
+            .sort_by_key(|(victim, _)| (worth(victim), Reverse((victim.started, victim.attempt))));
         Occupancy { has, taken, candidates }
     }
 
@@ -47,7 +50,8 @@ impl Occupancy {
         taken: u32,
         victims: impl Iterator<Item = Victim>,
     ) -> Occupancy {
-        let candidates = victims.map(|victim| (victim, Footprint::of_slots(victim.slots))).collect();
+        let candidates =
+            victims.map(|victim| (victim, Footprint::of_slots(victim.slots))).collect();
         Occupancy::new(
             now,
             Footprint::of_slots(has),
@@ -56,8 +60,13 @@ impl Occupancy {
         )
     }
 
-    /// Chooses victims among the candidates that `gives_way` accepts; `None` if they cannot free enough.
-    pub fn clearing(&self, needs: Footprint, gives_way: impl Fn(&Victim) -> bool) -> Option<Clearing> {
+    /// Chooses victims among the candidates that `gives_way` accepts; `None` if they cannot free
+    /// enough.
+    pub fn clearing(
+        &self,
+        needs: Footprint,
+        gives_way: impl Fn(&Victim) -> bool,
+    ) -> Option<Clearing> {
         let missing = |freed: Footprint| needs.minus(self.has.minus(self.taken.minus(freed)));
         // On an overfull node a victim may help although nothing comes free yet.
         let helps = |holds: Footprint, missing: Footprint| missing.minus(holds) != missing;
@@ -91,7 +100,8 @@ impl Occupancy {
 }
 
 impl Clearing {
-    /// Ranks the clearings of several nodes, least harm first: by the highest worth among the victims, their number, and their age.
+    /// Ranks the clearings of several nodes, least harm first: by the highest worth among the
+    /// victims, their number, and their age.
     pub fn harm(&self) -> impl Ord + use<> {
         self.victims.last().map(|last| (worth(last), self.victims.len(), Reverse(last.started)))
     }

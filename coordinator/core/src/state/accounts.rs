@@ -1,7 +1,7 @@
 //! Accounts and their keys.
 //!
-//! An account has one or two keys. Both are valid, so that programs can rotate keys without downtime. The newest key comes first, and the
-//! service signs with it.
+//! An account has one or two keys. Both are valid, so that programs can rotate keys without
+//! downtime. The newest key comes first, and the service signs with it.
 
 pub mod access;
 pub(super) mod applications;
@@ -34,15 +34,17 @@ impl Cluster {
 
     /// Removes an empty account. The first account belongs to the operator and cannot be removed.
     pub(super) fn remove_account(&mut self, step: &mut Step, name: &str) -> Reply {
-        let refuse =
-            |why: String| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
+        let refuse = |why: String| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
+        };
         let Some((id, _)) = self.account_by_name(name) else {
-            return Err(
-                Refusal::new(RefusalCode::AccountNotFound).because(format!("There is no account `{name}`."))
-            );
+            return Err(Refusal::new(RefusalCode::AccountNotFound)
+                .because(format!("There is no account `{name}`.")));
         };
         if Some(id) == self.operator() {
-            return refuse(format!("`{name}` is the operator's account, by which the cluster is run."));
+            return refuse(format!(
+                "`{name}` is the operator's account, by which the cluster is run."
+            ));
         }
         let has = match self.accounts.get(&id) {
             Some(account) if !account.pools.is_empty() => "pools",
@@ -53,7 +55,9 @@ impl Cluster {
                 && self.blobs.containers_with(id, super::folders::CONTAINERS).next().is_some() =>
             {
                 return refuse(format!(
-                    "`{name}` still has results of deleted jobs, which go within ten minutes, or after seven days if they never came back (`lote job pull --discard`); try again then."
+                    "`{name}` still has results of deleted jobs, which go within ten minutes, or \
+                     after seven days if they never came back (`lote job pull --discard`); try \
+                     again then."
                 ));
             }
             _ if self.blobs.has_containers(id) => "containers",
@@ -69,7 +73,9 @@ impl Cluster {
             step.delete(keys::account_user(id, user));
         }
         self.forget_retention(step, id);
-        for thumbprint in self.certificates(id).map(|known| known.thumbprint.clone()).collect::<Vec<_>>() {
+        for thumbprint in
+            self.certificates(id).map(|known| known.thumbprint.clone()).collect::<Vec<_>>()
+        {
             step.delete(keys::certificate(id, &thumbprint));
         }
         if let Some(account) = self.accounts.get(&id) {
@@ -98,12 +104,16 @@ impl Cluster {
 
     pub(super) fn change_keys(&mut self, step: &mut Step, change: &KeyChange) -> Reply {
         let id = step.account;
-        let refuse = |why: &str| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
+        let refuse = |why: &str| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
+        };
         let record = &mut self.account_mut(id)?.record;
         match change {
             KeyChange::Add(key) if record.keys.contains(key) => return Ok(Outcome::Done),
             KeyChange::Add(_) if record.keys.len() >= KEYS_MAX => {
-                return refuse("The account has two keys already; remove the one that nobody uses any more.");
+                return refuse(
+                    "The account has two keys already; remove the one that nobody uses any more.",
+                );
             }
             KeyChange::Add(key) => record.keys.insert(0, key.clone()),
             KeyChange::Remove(key) if !record.keys.contains(key) => return Ok(Outcome::Done),
@@ -131,7 +141,10 @@ mod tests {
         let refused = Err(RefusalCode::OperationInvalidForCurrentState);
         assert_eq!(w.act(remove("lote")).map_err(|refusal| refusal.code), refused);
         w.ok(remove("team"));
-        assert_eq!(w.act(remove("team")).map_err(|refusal| refusal.code), Err(RefusalCode::AccountNotFound));
+        assert_eq!(
+            w.act(remove("team")).map_err(|refusal| refusal.code),
+            Err(RefusalCode::AccountNotFound)
+        );
         assert_eq!(w.cluster.accounts().count(), 1);
     }
 
@@ -143,7 +156,11 @@ mod tests {
         let remove = |key: &str| change(KeyChange::Remove(key.into()));
         let known = |w: &World| {
             let (_, account) = w.cluster.account_by_name("lote").unwrap();
-            account.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>()
+            account
+                .keys
+                .iter()
+                .map(|key| String::from_utf8_lossy(key).into_owned())
+                .collect::<Vec<_>>()
         };
         assert_eq!(known(&w), ["key"]);
         let refused = Err(RefusalCode::OperationInvalidForCurrentState);

@@ -12,7 +12,8 @@ pub struct Batch {
     /// Row writes as key and value. Later writes win; `None` deletes the row.
     pub writes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     pub events: Vec<Event>,
-    /// The keys of the changed rows, each with whether the row exists now. Used only for a memory-only state, which is never reloaded.
+    /// The keys of the changed rows, each with whether the row exists now. Used only for a
+    /// memory-only state, which is never reloaded.
     touched: Vec<(RowKey, bool)>,
     /// Index of the counters' row in `writes`, once a command has written it.
     counters_at: Option<usize>,
@@ -29,8 +30,9 @@ impl Batch {
         }
     }
 
-    /// Returns an empty batch for a memory-only state, which is never reloaded and needs no task events. The batch records which rows
-    /// changed, but keeps values only for rows that the state does not hold in memory (cold rows).
+    /// Returns an empty batch for a memory-only state, which is never reloaded and needs no task
+    /// events. The batch records which rows changed, but keeps values only for rows that the state
+    /// does not hold in memory (cold rows).
     pub fn in_memory(count: usize) -> Batch {
         let events = Vec::with_capacity(4 * count);
         let touched = Vec::with_capacity(4 * count);
@@ -73,9 +75,11 @@ impl Batch {
         }
     }
 
-    /// Writes the row with the state machine's counters, replacing that row's value from an earlier command in this batch.
+    /// Writes the row with the state machine's counters, replacing that row's value from an earlier
+    /// command in this batch.
     pub(super) fn put_counters<T: Serialize>(&mut self, counters: &T) {
-        let Some(bytes) = (!self.is_in_memory).then(|| encode(ROW_VERSION, counters)).flatten() else {
+        let Some(bytes) = (!self.is_in_memory).then(|| encode(ROW_VERSION, counters)).flatten()
+        else {
             return;
         };
         match self.counters_at.and_then(|at| self.writes.get_mut(at)) {
@@ -90,7 +94,8 @@ impl Batch {
 
 fn encode<T: Serialize>(version: u8, value: &T) -> Option<Vec<u8>> {
     let bytes = codec::encode(version, value);
-    // Encoding cannot exceed the codec's size limit: records are built from commands, which are far below that limit.
+    // Encoding cannot exceed the codec's size limit: records are built from commands, which are far
+    // below that limit.
     debug_assert!(bytes.is_ok(), "a record did not encode: {bytes:?}");
     bytes.ok()
 }

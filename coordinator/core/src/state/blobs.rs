@@ -1,25 +1,29 @@
 //! Containers, blobs and staged blocks: the part of the state behind the Blob interface.
 //!
-//! Blob content is in the chunk store; a record holds only the [`Manifest`] that lists its chunks. The proposer makes the chunks durable
-//! first, so an action can be acknowledged as soon as it is applied.
+//! Blob content is in the chunk store; a record holds only the [`Manifest`] that lists its chunks.
+//! The proposer makes the chunks durable first, so an action can be acknowledged as soon as it is
+//! applied.
 //!
 //! ```text
 //!   account ─► container (by name) ─► blob (by name, ordered for listing)
 //!                   └─────────────► set of staged blocks (by blob name) ─► block (by id)
 //! ```
 //!
-//! *Large deletions happen in two phases.* Deleting a container or committing a block list only *detaches* records: the container is
-//! unlinked from its name, or the block set from its blob. Detached records are invisible, and [`BlobAction::Sweep`] removes them, at most
-//! [`SWEEP_MAX`] rows at a time. The same action detaches sets that got no new block for [`STAGED_MAX_AGE_MS`].
+//! *Large deletions happen in two phases.* Deleting a container or committing a block list only
+//! *detaches* records: the container is unlinked from its name, or the block set from its blob.
+//! Detached records are invisible, and [`BlobAction::Sweep`] removes them, at most [`SWEEP_MAX`]
+//! rows at a time. The same action detaches sets that got no new block for [`STAGED_MAX_AGE_MS`].
 //!
 //! The stored rows, by table and key:
 //!
-//! - `Container`: `[]` holds the account's counter. One-byte keys hold its number of copies and its service properties, if set.
-//!   `[container]` holds a container, `[container][0]` its policies if any, and `[container][1]` its lease if any.
+//! - `Container`: `[]` holds the account's counter. One-byte keys hold its number of copies and its
+//!   service properties, if set. `[container]` holds a container, `[container][0]` its policies if
+//!   any, and `[container][1]` its lease if any.
 //! - `Blob`: `[blob]` holds a blob, and `[blob][0]` its optional properties if any.
 //! - `Block`: `[set]` holds the header of a block set, and `[set][n]` one of its blocks.
 //!
-//! Keys come from the counter and are never reused, so a new container is never confused with an earlier container of the same name.
+//! Keys come from the counter and are never reused, so a new container is never confused with an
+//! earlier container of the same name.
 
 mod apply;
 mod by_name;
@@ -32,7 +36,9 @@ mod sweep;
 
 pub use listing::{Item, Page};
 pub use manifests::{ManifestCursor, Referred};
-pub use records::{AccessPolicy, Blob, BlobExtra, Block, BlockSet, Container, Copied, Headers, Metadata};
+pub use records::{
+    AccessPolicy, Blob, BlobExtra, Block, BlockSet, Container, Copied, Headers, Metadata,
+};
 
 use super::keys::Table;
 use super::reply::{RefusalCode, Reply};
@@ -86,7 +92,8 @@ pub enum BlobAction {
         content: Manifest,
         headers: Headers,
         metadata: Metadata,
-        /// The versions of the staged or committed blocks that the content was composed from, if any.
+        /// The versions of the staged or committed blocks that the content was composed from, if
+        /// any.
         composed: Option<Composed>,
     },
     /// Stages a block, replacing any block with the same id.
@@ -122,7 +129,8 @@ pub enum BlobAction {
         condition: Condition,
         policies: Vec<AccessPolicy>,
     },
-    /// Like `Put` without `composed`, for a blob with extra properties, such as an append blob or a copy.
+    /// Like `Put` without `composed`, for a blob with extra properties, such as an append blob or a
+    /// copy.
     PutWith {
         container: String,
         blob: String,
@@ -132,7 +140,8 @@ pub enum BlobAction {
         metadata: Metadata,
         extras: Vec<BlobExtra>,
     },
-    /// Adds a block at the end of an append blob; refused as [`RefusalCode::Fenced`] if its ETag is no longer `base`.
+    /// Adds a block at the end of an append blob; refused as [`RefusalCode::Fenced`] if its ETag is
+    /// no longer `base`.
     Append {
         container: String,
         blob: String,
@@ -162,8 +171,8 @@ pub enum BlobAction {
     Service {
         parts: Vec<(String, String)>,
     },
-    /// Replaces a blob's stored metadata, which also holds its tier and tags. Refused as a failed condition unless the blob still has
-    /// the ETag `base` and the metadata `before`.
+    /// Replaces a blob's stored metadata, which also holds its tier and tags. Refused as a failed
+    /// condition unless the blob still has the ETag `base` and the metadata `before`.
     SwapMetadata {
         container: String,
         blob: String,
@@ -193,7 +202,9 @@ impl BlobAction {
             | BlobAction::Append { .. }
             | BlobAction::Copies { .. } => ClusterVersion::V8,
             BlobAction::SwapMetadata { .. } => ClusterVersion::V11,
-            BlobAction::Holding { action, .. } if matches!(**action, BlobAction::SwapMetadata { .. }) => {
+            BlobAction::Holding { action, .. }
+                if matches!(**action, BlobAction::SwapMetadata { .. }) =>
+            {
                 ClusterVersion::V11
             }
             BlobAction::Lease { .. } | BlobAction::Holding { .. } | BlobAction::Service { .. } => {
@@ -205,9 +216,9 @@ impl BlobAction {
     /// The content that the state refers to once this action is applied.
     pub fn contents(&self) -> Vec<Manifest> {
         match self {
-            BlobAction::Put { content, composed, .. } => {
-                std::iter::once(*content).chain(composed.as_ref().map(|composed| composed.list)).collect()
-            }
+            BlobAction::Put { content, composed, .. } => std::iter::once(*content)
+                .chain(composed.as_ref().map(|composed| composed.list))
+                .collect(),
             BlobAction::PutWith { content, .. }
             | BlobAction::Stage { content, .. }
             | BlobAction::Append { content, .. } => vec![*content],
@@ -228,8 +239,8 @@ impl BlobAction {
     }
 }
 
-/// The versions of the blocks from which a block list was composed. If they have changed, the commit is refused as [`RefusalCode::Fenced`],
-/// and the proposer composes again.
+/// The versions of the blocks from which a block list was composed. If they have changed, the
+/// commit is refused as [`RefusalCode::Fenced`], and the proposer composes again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Composed {
     /// [`BlockSet::generation`], 0 if nothing was staged.
@@ -252,7 +263,8 @@ pub(super) struct Space {
     /// Maps container names to keys. Containers that are being deleted are left out.
     names: BTreeMap<Box<str>, u64>,
     sets: BTreeMap<u64, BlockSet>,
-    /// The block sets that are still attached to a blob name, sorted by the time of their latest block.
+    /// The block sets that are still attached to a blob name, sorted by the time of their latest
+    /// block.
     by_age: BTreeSet<(Timestamp, u64)>,
     dead_containers: BTreeSet<u64>,
     dead_sets: BTreeSet<u64>,
@@ -275,15 +287,23 @@ impl Blobs {
     ) -> Reply {
         let space = self.spaces.entry(account).or_default();
         let reply = space.apply(account, stamp.now, action, batch);
-        // Remove the entry of an account that never stored anything: it has no rows, and memory must match the rows.
+        // Remove the entry of an account that never stored anything: it has no rows, and memory
+        // must match the rows.
         if space.next == 0 && space.copies.is_none() && space.service.is_empty() {
             self.spaces.remove(&account);
         }
         reply
     }
 
-    /// Loads one blob storage row into memory. `key` is the part of the row key after account and table. Rows must come in key order.
-    pub fn load(&mut self, account: AccountId, table: Table, key: &[u8], value: &[u8]) -> Result<(), String> {
+    /// Loads one blob storage row into memory. `key` is the part of the row key after account and
+    /// table. Rows must come in key order.
+    pub fn load(
+        &mut self,
+        account: AccountId,
+        table: Table,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), String> {
         let space = self.spaces.entry(account).or_default();
         let (numbers, rest) = key.as_chunks::<8>();
         let numbers: Vec<u64> = numbers.iter().map(|bytes| u64::from_be_bytes(*bytes)).collect();
@@ -302,7 +322,8 @@ impl Blobs {
             }
             (Table::Container, [key], []) => space.load_container(*key, records::decode(value)?),
             (Table::Container, [key, 0], []) => {
-                let container = space.containers.get_mut(key).ok_or("policies without container")?;
+                let container =
+                    space.containers.get_mut(key).ok_or("policies without container")?;
                 container.policies = records::decode(value)?;
                 Ok(())
             }
@@ -339,7 +360,12 @@ impl Blobs {
         space.containers.get(key).ok_or(RefusalCode::ContainerNotFound)
     }
 
-    pub fn blob(&self, account: AccountId, container: &str, blob: &str) -> Result<&Blob, RefusalCode> {
+    pub fn blob(
+        &self,
+        account: AccountId,
+        container: &str,
+        blob: &str,
+    ) -> Result<&Blob, RefusalCode> {
         self.container(account, container)?.blobs.get(blob).ok_or(RefusalCode::BlobNotFound)
     }
 
@@ -354,7 +380,8 @@ impl Blobs {
         Ok(set.and_then(|set| self.spaces.get(&account)?.sets.get(set)))
     }
 
-    /// Returns the accounts that have detached or expired records for [`BlobAction::Sweep`] to remove.
+    /// Returns the accounts that have detached or expired records for [`BlobAction::Sweep`] to
+    /// remove.
     pub fn to_sweep(&self, now: Timestamp) -> Vec<AccountId> {
         let due = self.spaces.iter().filter(|(_, space)| space.has_work(now));
         due.map(|(account, _)| *account).collect()
@@ -364,7 +391,12 @@ impl Blobs {
     pub fn counts(&self) -> (usize, usize) {
         let containers = self.spaces.values().map(|space| space.names.len()).sum();
         let live = |space: &Space| -> usize {
-            space.names.values().filter_map(|key| space.containers.get(key)).map(|c| c.blobs.len()).sum()
+            space
+                .names
+                .values()
+                .filter_map(|key| space.containers.get(key))
+                .map(|c| c.blobs.len())
+                .sum()
         };
         (containers, self.spaces.values().map(live).sum())
     }
@@ -378,8 +410,8 @@ impl Blobs {
         self.spaces.values().map(live).fold(0, u64::saturating_add)
     }
 
-    /// Calls `each` for every manifest that is referred to. Only for callers that may block the state; chunk maintenance uses
-    /// [`Blobs::manifests`].
+    /// Calls `each` for every manifest that is referred to. Only for callers that may block the
+    /// state; chunk maintenance uses [`Blobs::manifests`].
     pub fn for_each_manifest(&self, mut each: impl FnMut(&Manifest)) {
         for space in self.spaces.values() {
             let blocks = space.sets.values().flat_map(|set| set.blocks.values());
@@ -406,7 +438,8 @@ impl Space {
     }
 
     fn load_blob(&mut self, key: u64, row: BlobRow) -> Result<(), String> {
-        let container = self.containers.get_mut(&row.container).ok_or("a blob without container")?;
+        let container =
+            self.containers.get_mut(&row.container).ok_or("a blob without container")?;
         let name = row.name.clone();
         match container.blobs.insert(name, row.into_blob(key)) {
             Some(_) => Err("two blobs of one name".to_owned()),
@@ -415,7 +448,8 @@ impl Space {
     }
 
     fn load_extras(&mut self, key: u64, row: ExtrasRow) -> Result<(), String> {
-        let container = self.containers.get_mut(&row.container).ok_or("extras without container")?;
+        let container =
+            self.containers.get_mut(&row.container).ok_or("extras without container")?;
         if container.blobs.get(&row.name).is_none_or(|blob| blob.key != key) {
             return Err("extras without blob".to_owned());
         }
@@ -427,7 +461,8 @@ impl Space {
         if row.dead {
             self.dead_sets.insert(key);
         } else {
-            let container = self.containers.get_mut(&row.container).ok_or("blocks without container")?;
+            let container =
+                self.containers.get_mut(&row.container).ok_or("blocks without container")?;
             container.staged.insert(row.blob.clone(), key);
             self.by_age.insert((row.last, key));
         }

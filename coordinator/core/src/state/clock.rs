@@ -1,8 +1,10 @@
-//! Corrects the cluster's time after a coordinator has run with a wrong clock. Since cluster version 11.
+//! Corrects the cluster's time after a coordinator has run with a wrong clock. Since cluster
+//! version 11.
 //!
-//! A starting coordinator trusts its clock, because it cannot distinguish a clock that is ahead from a long downtime. So deletions ignore a
-//! forward leap for one day, during which an operator can set the time back. Log timestamps never decrease, so after such a correction they
-//! stay ahead of the cluster's time by an offset.
+//! A starting coordinator trusts its clock, because it cannot distinguish a clock that is ahead
+//! from a long downtime. So deletions ignore a forward leap for one day, during which an operator
+//! can set the time back. Log timestamps never decrease, so after such a correction they stay ahead
+//! of the cluster's time by an offset.
 
 use super::cluster::{Cluster, Event};
 use super::keys;
@@ -12,7 +14,8 @@ use super::version::ClusterVersion;
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A gap between two commands that exceeds this duration is a clock leap. Age-based deletions ignore the leap for the same duration.
+/// A gap between two commands that exceeds this duration is a clock leap. Age-based deletions
+/// ignore the leap for the same duration.
 pub const LEAP_MS: u64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,17 +32,20 @@ impl Cluster {
         self.correction.offset_ms
     }
 
-    /// The time used to compute the age of jobs, tasks and logs: the cluster's time minus any recent clock leap.
+    /// The time used to compute the age of jobs, tasks and logs: the cluster's time minus any
+    /// recent clock leap.
     pub fn age_clock(&self) -> Timestamp {
         let now = self.meta.clock;
         let recent = self.correction.leap.filter(|(_, after)| now.since_ms(*after) < LEAP_MS);
         recent.map_or(now, |(before, after)| before.plus_ms(now.since_ms(after)))
     }
 
-    /// Advances the cluster's time to a log entry's timestamp. Returns true after a clock leap, which the caller must then store.
+    /// Advances the cluster's time to a log entry's timestamp. Returns true after a clock leap,
+    /// which the caller must then store.
     pub(super) fn advance_clock(&mut self, stamp: Timestamp) -> bool {
         let before = self.meta.clock;
-        self.meta.clock = before.max(Timestamp(stamp.0.saturating_add_signed(-self.correction.offset_ms)));
+        self.meta.clock =
+            before.max(Timestamp(stamp.0.saturating_add_signed(-self.correction.offset_ms)));
         self.meta.clock.since_ms(before) > LEAP_MS && self.version() >= ClusterVersion::V11
     }
 

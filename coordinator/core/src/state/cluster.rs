@@ -1,9 +1,11 @@
 //! The core of the state machine: the `Cluster` struct, and the steps of applying a command.
 //!
-//! Applying a command has three parts. The action itself changes records through `change_*` helpers that write the row and move the index
-//! entries. Then *settling* checks every job, node and pool that was touched and makes the follow-up changes (a job without live tasks
-//! becomes disabled or completed, a drained node leaves, a pool at its target becomes steady), until none is left. Finally the counters are
-//! written. So each rule of the kind "as soon as" is in one place, whichever action triggers it.
+//! Applying a command has three parts. The action itself changes records through `change_*` helpers
+//! that write the row and move the index entries. Then *settling* checks every job, node and pool
+//! that was touched and makes the follow-up changes (a job without live tasks becomes disabled or
+//! completed, a drained node leaves, a pool at its target becomes steady), until none is left.
+//! Finally the counters are written. So each rule of the kind "as soon as" is in one place,
+//! whichever action triggers it.
 
 use super::accounts::audit::AuditLog;
 use super::batch::Batch;
@@ -11,7 +13,9 @@ use super::blobs::Blobs;
 use super::command::{Action, CursorKey};
 use super::cursors::CursorRecord;
 use super::idempotency::ReplyCache;
-use super::index::{Account, Deadline, Host, Job, Node, Pool, Schedule, ShownState, TaskIndexEntry};
+use super::index::{
+    Account, Deadline, Host, Job, Node, Pool, Schedule, ShownState, TaskIndexEntry,
+};
 use super::jobs::element_numbers::ElementNumbers;
 use super::jobs::failures::Failures;
 use super::jobs::following::Followers;
@@ -41,8 +45,8 @@ use super::tasks::task_events::TaskEvent;
 use super::version::{Unsupported, Upgrade};
 use super::{Command, Reply, keys};
 use lote_types::model::{
-    AccountId, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey, TaskKey,
-    Timestamp,
+    AccountId, AttemptRef, HostKey, IdleQuestion, JobKey, NodeKey, PoolId, PoolKey, ScheduleKey,
+    TaskKey, Timestamp,
 };
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 use serde::{Deserialize, Serialize};
@@ -56,7 +60,8 @@ pub struct Stamp {
     pub now: Timestamp,
 }
 
-/// A notification of a state change, for the leader's I/O tasks. Events are only hints: everything can be derived from the state.
+/// A notification of a state change, for the leader's I/O tasks. Events are only hints: everything
+/// can be derived from the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     PoolAdded(PoolKey),
@@ -111,7 +116,8 @@ pub enum Event {
         node: NodeKey,
         attempt: AttemptRef,
     },
-    /// Tells the pool's dispatcher that this node can take more tasks: a task ended there, or the node became ready.
+    /// Tells the pool's dispatcher that this node can take more tasks: a task ended there, or the
+    /// node became ready.
     NodeFreed {
         pool: PoolKey,
         node: NodeKey,
@@ -202,7 +208,8 @@ pub struct Cluster {
     pub(super) last_job_before_lending: Option<JobKey>,
     /// The subtasks of multi-node tasks, one per node.
     pub(super) subtasks: BTreeMap<TaskKey, SubtaskRecord>,
-    /// Container records of the latest attempts of containerised tasks, including subtasks and preparation and release tasks.
+    /// Container records of the latest attempts of containerised tasks, including subtasks and
+    /// preparation and release tasks.
     pub(super) containers: BTreeMap<TaskKey, ContainerRecord>,
     pub(super) cursors: BTreeMap<CursorKey, CursorRecord>,
     pub(super) deadlines: BTreeSet<(Timestamp, Deadline)>,
@@ -231,7 +238,8 @@ pub struct Cluster {
     pub(super) last_backup: Option<Timestamp>,
     /// An index of the jobs whose start conditions have a `cluster_hold`.
     pub(super) cluster_holds: BTreeSet<JobKey>,
-    /// The host lease that an operator has set; `None` while the cluster still uses its initial lease length.
+    /// The host lease that an operator has set; `None` while the cluster still uses its initial
+    /// lease length.
     pub(super) lease: Option<LeaseSetting>,
     pub(super) correction: super::clock::ClockCorrection,
     pub(super) membership: Membership,
@@ -253,13 +261,15 @@ impl Cluster {
         &self.blobs
     }
 
-    /// Applies one committed command. Never panics, and never touches more than [`RECORDS_MAX`](super::step::RECORDS_MAX) records. A
-    /// command must not refer to another account's records: names are looked up inside the command's account, and keys come only from the
-    /// coordinator's own code.
+    /// Applies one committed command. Never panics, and never touches more than
+    /// [`RECORDS_MAX`](super::step::RECORDS_MAX) records. A command must not refer to another
+    /// account's records: names are looked up inside the command's account, and keys come only from
+    /// the coordinator's own code.
     pub fn apply(&mut self, stamp: Stamp, command: &Command, batch: &mut Batch) -> Reply {
         let before = self.meta.clock;
         let has_leapt = self.advance_clock(stamp.now);
-        let mut step = Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
+        let mut step =
+            Step::new(self.meta.clock, stamp.index, self.version(), command.account, batch);
         if has_leapt {
             self.note_leap(&mut step, before);
         }
@@ -303,14 +313,18 @@ impl Cluster {
             Action::HostMaintain { peer, begins } => self.maintain_on_request(step, peer, *begins),
             Action::PersonChange { name, change } => self.change_person(step, name, *change),
             Action::HostSurvey { host, survey } => self.note_host_survey(step, *host, survey),
-            Action::HostCondition { host, condition } => self.note_host_condition(step, *host, condition),
+            Action::HostCondition { host, condition } => {
+                self.note_host_condition(step, *host, condition)
+            }
             Action::HostLoad { host, load } => self.load_host(step, *host, *load),
             Action::HostTrust { peer, is_trusted } => self.trust_host(step, peer, *is_trusted),
             Action::PoolAdd { spec } => self.add_pool(step, spec),
             Action::ApplicationChange { application, change } => {
                 self.change_application(step, application, change)
             }
-            Action::PoolPatch { pool, condition, patch } => self.patch_pool(step, pool, condition, patch),
+            Action::PoolPatch { pool, condition, patch } => {
+                self.patch_pool(step, pool, condition, patch)
+            }
             Action::PoolResize { pool, condition, dedicated, low_priority, timeout, option } => {
                 let targets = (*dedicated, *low_priority);
                 self.resize_pool(step, pool, condition, targets, *timeout, *option)
@@ -327,7 +341,14 @@ impl Cluster {
             Action::PoolSettled { pool, errors } => self.settled_pool(step, *pool, errors),
             Action::HostJoined { peer, name, boot, capacity, address, software, machine } => {
                 machine.iter().try_for_each(|machine| self.check_host(peer, machine))?;
-                let seen = super::pools::hosts::Seen { peer, name, boot: *boot, capacity, address, software };
+                let seen = super::pools::hosts::Seen {
+                    peer,
+                    name,
+                    boot: *boot,
+                    capacity,
+                    address,
+                    software,
+                };
                 self.join_host(step, &seen)
             }
             Action::HostUnknown { host } => self.host_unknown(step, *host),
@@ -340,39 +361,62 @@ impl Cluster {
             Action::NodePreempt { node } => self.preempt_node(step, *node),
             Action::NodeReturn { node, host } => self.return_node(step, *node, *host),
             Action::NodeRebooted { node, asked } => self.node_rebooted(step, *node, *asked),
-            Action::NodeChange { pool, node, change } => self.change_node(step, pool, node, *change),
+            Action::NodeChange { pool, node, change } => {
+                self.change_node(step, pool, node, *change)
+            }
             Action::PreparationsRemove { job } => self.remove_preparations(step, *job),
             Action::ReimageAllow { is_allowed } => self.allow_reimage(step, *is_allowed),
             Action::NodeReport { node, phase, start_task, errors } => {
                 self.report_node(step, *node, *phase, start_task.as_deref(), errors)
             }
             Action::JobAdd { spec } => self.add_job(step, spec),
-            Action::JobPatch { job, condition, patch } => self.patch_job(step, job, condition, patch),
-            Action::JobDisable { job, condition, tasks } => self.disable_job(step, job, condition, *tasks),
+            Action::JobPatch { job, condition, patch } => {
+                self.patch_job(step, job, condition, patch)
+            }
+            Action::JobDisable { job, condition, tasks } => {
+                self.disable_job(step, job, condition, *tasks)
+            }
             Action::JobEnable { job, condition } => self.enable_job(step, job, condition),
             Action::JobTerminate { job, condition, reason, force } => {
                 self.terminate_job(step, job, condition, reason.as_deref(), *force)
             }
-            Action::JobDelete { job, condition, force } => self.delete_job(step, job, condition, *force),
+            Action::JobDelete { job, condition, force } => {
+                self.delete_job(step, job, condition, *force)
+            }
             Action::JobExpire { job } => self.expire_job(step, *job),
             Action::JobCheckComplete { job } => self.check_empty_job(step, *job),
             Action::TasksAdd { job, tasks } => self.add_tasks(step, job, tasks),
             Action::ArrayAdd { job, array } => self.add_array(step, job, array),
-            Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count } => {
+            Action::TaskPut {
+                job,
+                task,
+                condition,
+                max_wall_clock,
+                retention,
+                max_retry_count,
+            } => {
                 let limits = (*max_wall_clock, *retention, *max_retry_count);
                 self.put_task(step, job, task, condition, limits)
             }
-            Action::TaskTerminate { job, task, condition } => self.terminate_task(step, job, task, condition),
+            Action::TaskTerminate { job, task, condition } => {
+                self.terminate_task(step, job, task, condition)
+            }
             Action::TaskReactivate { job, task, condition } => {
                 self.reactivate_task(step, job, task, condition)
             }
-            Action::TaskRequeue { job, task, condition } => self.requeue_task(step, job, task, condition),
-            Action::TaskDelete { job, task, condition } => self.delete_task(step, job, task, condition),
+            Action::TaskRequeue { job, task, condition } => {
+                self.requeue_task(step, job, task, condition)
+            }
+            Action::TaskDelete { job, task, condition } => {
+                self.delete_task(step, job, task, condition)
+            }
             Action::Assign { node, tasks } => self.assign(step, *node, tasks),
             Action::AssignGang { task, nodes } => self.assign_gang(step, *task, nodes),
             Action::Coordinated { node, attempts } => self.coordinated(step, *node, attempts),
             Action::Recalled { node, attempts } => self.recalled(step, *node, attempts),
-            Action::Preempt { node, priority, attempts } => self.preempt(step, *node, *priority, attempts),
+            Action::Preempt { node, priority, attempts } => {
+                self.preempt(step, *node, *priority, attempts)
+            }
             Action::Report { node, attempts } => self.report(step, *node, attempts),
             Action::Evict { manager, victim } => self.evict(step, *manager, *victim),
             Action::Facts { attempts } => self.note_facts(step, attempts),
@@ -404,7 +448,9 @@ impl Cluster {
                 self.admit_member(step, token.as_ref(), admission, *replacing)
             }
             Action::MemberRemove { peer } => self.remove_member(step, peer),
-            Action::CoordinatorFounded { admission, member } => self.found_alone(step, admission, *member),
+            Action::CoordinatorFounded { admission, member } => {
+                self.found_alone(step, admission, *member)
+            }
             Action::ScheduleAdd { spec } => self.add_schedule(step, spec),
             Action::ScheduleChange { schedule, condition, change } => {
                 self.change_schedule_named(step, schedule, condition, change)
@@ -427,7 +473,9 @@ impl Cluster {
             Action::HostFailed { host, reason } => self.drain_failed_host(step, *host, reason),
             Action::HostHook { host, report } => self.hear_hook(step, *host, report),
             Action::HostBoot { host, report } => self.hear_boot(step, *host, report),
-            Action::HostReboot { peer, reason } => self.request_reboot(step, peer, reason.as_deref()),
+            Action::HostReboot { peer, reason } => {
+                self.request_reboot(step, peer, reason.as_deref())
+            }
             Action::HostRebootDue { host } => self.issue_reboot(step, *host),
             Action::BackupTaken => self.note_backup(step),
             Action::RestoredJobs { jobs, are_held } => self.hold_restored(step, jobs, *are_held),
@@ -503,7 +551,8 @@ impl Cluster {
         self.accounts.get_mut(&id).ok_or_else(|| Refusal::new(RefusalCode::AccountNotFound))
     }
 
-    /// Changes a task: writes its row, updates its index entries, and marks its job and node for follow-up changes (`settle`).
+    /// Changes a task: writes its row, updates its index entries, and marks its job and node for
+    /// follow-up changes (`settle`).
     pub(super) fn change_task(
         &mut self,
         step: &mut Step,
@@ -521,10 +570,13 @@ impl Cluster {
         let account = task.account;
         let job = task.job;
         let is_ready_anew = task.place == TaskPlace::Ready && place != TaskPlace::Ready;
-        let has_moved = (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
+        let has_moved =
+            (before.shown, before.held.is_some()) != (after.shown, after.held.is_some());
         let followed = (has_moved && !self.followers.is_empty()).then(|| task.id.clone());
         step.put(keys::task(account, key), &*task);
-        if let Some(first) = self.jobs.get_mut(&job).and_then(|job| job.arrays.allocated()?.set_apart(key)) {
+        if let Some(first) =
+            self.jobs.get_mut(&job).and_then(|job| job.arrays.allocated()?.set_apart(key))
+        {
             step.stretches.insert((account, job, first));
         }
         if matches!(after.shown, ShownState::Succeeded | ShownState::Failed) {
@@ -547,7 +599,12 @@ impl Cluster {
         if self.gangs.contains_key(&key) {
             step.gangs.insert(key);
         }
-        self.touch_around(step, job, before.held.map(|(node, _)| node), after.held.map(|(node, _)| node));
+        self.touch_around(
+            step,
+            job,
+            before.held.map(|(node, _)| node),
+            after.held.map(|(node, _)| node),
+        );
     }
 
     /// Marks a job, and the nodes that its task left or moved to, for follow-up changes (`settle`).

@@ -1,8 +1,9 @@
 //! Commands: the state changes that Raft replicates.
 //!
-//! A command is small (never above [`SIZE_MAX`]), versioned, and starts with its account. The proposer has already checked its shape;
-//! checks that depend on state happen on apply, so all replicas agree. Random choices (names of nodes, idempotency keys) are drawn before
-//! proposing and are part of the command.
+//! A command is small (never above [`SIZE_MAX`]), versioned, and starts with its account. The
+//! proposer has already checked its shape; checks that depend on state happen on apply, so all
+//! replicas agree. Random choices (names of nodes, idempotency keys) are drawn before proposing and
+//! are part of the command.
 
 mod changes;
 mod tasks;
@@ -26,17 +27,19 @@ use super::version::{ClusterVersion, VersionSupportReport};
 use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HookReport, HostCapacity,
-    HostCondition, HostKey, HostSurvey, IdleReport, JobId, NodeError, NodeKey, PoolId, PoolKey, ResizeError,
-    Span, StartTaskInfo, TaskId, Timestamp,
+    AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HookReport,
+    HostCapacity, HostCondition, HostKey, HostSurvey, IdleReport, JobId, NodeError, NodeKey,
+    PoolId, PoolKey, ResizeError, Span, StartTaskInfo, TaskId, Timestamp,
 };
 use lote_types::model::{
-    ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId, ScheduleKey,
-    TokenId,
+    ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId,
+    ScheduleKey, TokenId,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::spec::{JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange};
+use lote_types::spec::{
+    JobPatch, JobSpec, PoolPatch, PoolRulesPatch, PoolSpec, ScheduleSpec, StartChange,
+};
 use lote_types::versions::job::ResourceRequest;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +49,8 @@ pub const SIZE_MAX: u64 = 256 * 1024;
 /// Version of the encoding of [`Command`] from cluster version 10 on; enums only grow at the end.
 pub const VERSION: u8 = 2;
 
-/// Identifies a command across retries: a command repeated with the same key gets the first reply again. The key is drawn at random.
+/// Identifies a command across retries: a command repeated with the same key gets the first reply
+/// again. The key is drawn at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IdempotencyKey(pub u128);
 
@@ -61,10 +65,12 @@ pub struct Command {
 impl Command {
     /// Encodes the command in the form that all coordinators of a cluster at `version` can read.
     pub fn encode(&self, version: ClusterVersion) -> Result<Vec<u8>, codec::Error> {
-        let released = (version < ClusterVersion::V10).then(|| versions::command::encode(self)).flatten();
+        let released =
+            (version < ClusterVersion::V10).then(|| versions::command::encode(self)).flatten();
         let mut bytes = released.map_or_else(|| codec::encode(VERSION, self), Ok)?;
         if bytes.len() as u64 > SIZE_MAX {
-            // Fall back to the shorter encoding of release 430dd06, so that every command which that release accepted still fits.
+            // Fall back to the shorter encoding of release 430dd06, so that every command which
+            // that release accepted still fits.
             bytes = versions::command::encode_without_loss(self).unwrap_or(bytes);
         }
         let size = bytes.len() as u64;
@@ -79,7 +85,8 @@ impl Command {
             return versions::command::decode(bytes);
         }
         let command: Command = codec::decode(VERSION, bytes, SIZE_MAX)?;
-        // In upgrade tests, a process that does not simulate the next release must reject this command, as an older release would.
+        // In upgrade tests, a process that does not simulate the next release must reject this
+        // command, as an older release would.
         #[cfg(debug_assertions)]
         if matches!(command.action, Action::Rehearse { .. }) && !version::is_next_build() {
             return Err(codec::Error::UnknownFormat(0));
@@ -88,7 +95,8 @@ impl Command {
     }
 }
 
-/// Conditional headers of a request, checked against the record when the command is applied (`batch-wire.md` §7).
+/// Conditional headers of a request, checked against the record when the command is applied
+/// (`batch-wire.md` §7).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// ETags without quotes; `*` matches anything that exists.
@@ -98,7 +106,8 @@ pub struct Condition {
     pub if_unmodified_since: Option<Timestamp>,
 }
 
-/// Identifies an operation too large for one log entry, such as deleting a job. It runs in steps of at most 1 000 records.
+/// Identifies an operation too large for one log entry, such as deleting a job. It runs in steps of
+/// at most 1 000 records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CursorKey {
     /// Disabling, terminating or deleting a job.
@@ -117,11 +126,13 @@ pub enum CursorKey {
     Array(JobKey),
     /// Applying a job's start conditions to each of its tasks. Since cluster version 11.
     Gates(JobKey),
-    /// Releasing the jobs that were held for a failed prolog on this host. Since cluster version 12.
+    /// Releasing the jobs that were held for a failed prolog on this host. Since cluster
+    /// version 12.
     Holds(HostKey),
 }
 
-/// Every kind of state change. Add new variants only at the end; [`Action::since`] returns the cluster version that each one needs.
+/// Every kind of state change. Add new variants only at the end; [`Action::since`] returns the
+/// cluster version that each one needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Creates an account; no-op if an account with this name exists.
@@ -168,10 +179,12 @@ pub enum Action {
         capacity: HostCapacity,
         address: String,
         software: String,
-        /// The machine on which the host must have been admitted as a worker. `None` in the oldest logs, which did not check that.
+        /// The machine on which the host must have been admitted as a worker. `None` in the oldest
+        /// logs, which did not check that.
         machine: Option<String>,
     },
-    /// The host's session broke, or the host was silent for half a lease: its nodes become `unknown`.
+    /// The host's session broke, or the host was silent for half a lease: its nodes become
+    /// `unknown`.
     HostUnknown {
         host: HostKey,
     },
@@ -236,7 +249,8 @@ pub enum Action {
     JobExpire {
         job: JobKey,
     },
-    /// Ends the time that an empty job with `terminatejob` waits for its first task; no-op if tasks were added.
+    /// Ends the time that an empty job with `terminatejob` waits for its first task; no-op if tasks
+    /// were added.
     JobCheckComplete {
         job: JobKey,
     },
@@ -271,7 +285,8 @@ pub enum Action {
         condition: Condition,
     },
 
-    /// The dispatcher assigns tasks to a node. Tasks that do not fit are skipped; the reply has the attempt numbers of the rest.
+    /// The dispatcher assigns tasks to a node. Tasks that do not fit are skipped; the reply has the
+    /// attempt numbers of the rest.
     Assign {
         node: NodeKey,
         tasks: Vec<lote_types::model::TaskKey>,
@@ -299,7 +314,8 @@ pub enum Action {
     /// A change to blob storage: containers, blobs or staged blocks.
     Blob(Box<BlobAction>),
 
-    /// Names the cluster. A repeat with the same id changes nothing; a repeat with another id is refused.
+    /// Names the cluster. A repeat with the same id changes nothing; a repeat with another id is
+    /// refused.
     ClusterInit {
         settings: Box<ClusterSettings>,
     },
@@ -315,30 +331,36 @@ pub enum Action {
     TokenRevoke {
         token: TokenId,
     },
-    /// Admits a worker or coordinator to the cluster, or updates its record if it is already a member.
+    /// Admits a worker or coordinator to the cluster, or updates its record if it is already a
+    /// member.
     MemberAdmit {
-        /// The peer's join token. `None` if the operator admits the peer directly, as for the workers that `lote up` starts.
+        /// The peer's join token. `None` if the operator admits the peer directly, as for the
+        /// workers that `lote up` starts.
         token: Option<TokenClaim>,
         admission: Box<Admission>,
         replacing: Replacing,
     },
-    /// Removes a member at once, whatever runs on it. Coordinators leave by [`Action::CoordinatorLeave`], and workers that may be alive by
-    /// [`Action::HostDrain`]; this action remains for replaying the logs of earlier versions, and for workers that cannot come back.
+    /// Removes a member at once, whatever runs on it. Coordinators leave by
+    /// [`Action::CoordinatorLeave`], and workers that may be alive by [`Action::HostDrain`]; this
+    /// action remains for replaying the logs of earlier versions, and for workers that cannot come
+    /// back.
     MemberRemove {
         peer: String,
     },
-    /// Makes the proposer the only coordinator, with Raft id `member`. The only Raft voter proposes this after its data folder was created,
-    /// recovered or restored. Workers and tokens stay.
+    /// Makes the proposer the only coordinator, with Raft id `member`. The only Raft voter proposes
+    /// this after its data folder was created, recovered or restored. Workers and tokens stay.
     CoordinatorFounded {
         admission: Box<Admission>,
         member: u64,
     },
-    /// Enables the rules and commands of version `to`. `witnesses` lists all coordinators and the versions that they support.
+    /// Enables the rules and commands of version `to`. `witnesses` lists all coordinators and the
+    /// versions that they support.
     VersionRaise {
         to: ClusterVersion,
         witnesses: Vec<VersionSupportReport>,
     },
-    /// Pins the cluster version until `VersionRelease`, so that a rollback to software of that version stays possible.
+    /// Pins the cluster version until `VersionRelease`, so that a rollback to software of that
+    /// version stays possible.
     VersionHold,
     VersionRelease,
     ScheduleAdd {
@@ -353,21 +375,24 @@ pub enum Action {
     ScheduleCheck {
         schedule: ScheduleKey,
     },
-    /// Starts to remove a coordinator: the leader removes it from Raft, then proposes [`Action::CoordinatorLeft`].
+    /// Starts to remove a coordinator: the leader removes it from Raft, then proposes
+    /// [`Action::CoordinatorLeft`].
     CoordinatorLeave {
         peer: String,
     },
-    /// Deletes the record of a coordinator that was removed from Raft. All members then refuse that coordinator's connections.
+    /// Deletes the record of a coordinator that was removed from Raft. All members then refuse that
+    /// coordinator's connections.
     CoordinatorLeft {
         peer: String,
     },
-    /// Removes a worker once its nodes are gone. If `forced`, removes the worker at once; its tasks rerun only after its lease has expired.
+    /// Removes a worker once its nodes are gone. If `forced`, removes the worker at once; its tasks
+    /// rerun only after its lease has expired.
     HostDrain {
         peer: String,
         forced: bool,
     },
-    /// Stores a blob that an attempt wrote. Refused if the attempt is outdated, by the same rule as a report of its end. `put` is a
-    /// [`BlobAction::Put`], and `peer` is the reporting host.
+    /// Stores a blob that an attempt wrote. Refused if the attempt is outdated, by the same rule as
+    /// a report of its end. `put` is a [`BlobAction::Put`], and `peer` is the reporting host.
     Output {
         producer: Producer,
         peer: String,
@@ -377,13 +402,15 @@ pub enum Action {
         application: ApplicationId,
         change: PackageChange,
     },
-    /// The dispatcher requeues these running attempts to make room for tasks of `priority`. Skips attempts that may not be preempted.
+    /// The dispatcher requeues these running attempts to make room for tasks of `priority`. Skips
+    /// attempts that may not be preempted.
     Preempt {
         node: NodeKey,
         priority: i16,
         attempts: Vec<AttemptRef>,
     },
-    /// The dispatcher assigns a multi-node task to these nodes, the primary first: all of them or none.
+    /// The dispatcher assigns a multi-node task to these nodes, the primary first: all of them or
+    /// none.
     AssignGang {
         task: lote_types::model::TaskKey,
         nodes: Vec<NodeKey>,
@@ -399,7 +426,8 @@ pub enum Action {
         node: String,
         change: NodeChange,
     },
-    /// Removes the directories of a job's preparation tasks; no-op if their retention time has not passed.
+    /// Removes the directories of a job's preparation tasks; no-op if their retention time has not
+    /// passed.
     PreparationsRemove {
         job: JobKey,
     },
@@ -407,7 +435,8 @@ pub enum Action {
     ReimageAllow {
         is_allowed: bool,
     },
-    /// Adds as many of an array's tasks as one command may. The ids of the remaining tasks are reserved until they are added.
+    /// Adds as many of an array's tasks as one command may. The ids of the remaining tasks are
+    /// reserved until they are added.
     ArrayAdd {
         job: JobId,
         array: Box<TaskArray>,
@@ -416,7 +445,8 @@ pub enum Action {
     Facts {
         attempts: Vec<(AttemptRef, AttemptFacts)>,
     },
-    /// Requeues `victim` to make room for a job manager task that must restart, if the eviction is allowed.
+    /// Requeues `victim` to make room for a job manager task that must restart, if the eviction is
+    /// allowed.
     Evict {
         manager: lote_types::model::TaskKey,
         victim: AttemptRef,
@@ -427,7 +457,8 @@ pub enum Action {
         condition: Condition,
         change: Option<Box<ScalingChange>>,
     },
-    /// Applies the result of a pool's autoscale formula. `revision` identifies the autoscale settings that were evaluated.
+    /// Applies the result of a pool's autoscale formula. `revision` identifies the autoscale
+    /// settings that were evaluated.
     PoolScaled {
         pool: PoolKey,
         revision: u64,
@@ -435,7 +466,8 @@ pub enum Action {
         targets: Targets,
         option: DeallocationOption,
     },
-    /// Records a sample of these pools' counts for autoscale formulas; see [`super::pools::autoscale::SAMPLED_MAX`].
+    /// Records a sample of these pools' counts for autoscale formulas; see
+    /// [`super::pools::autoscale::SAMPLED_MAX`].
     PoolsSampled {
         samples: Vec<(PoolKey, PoolCounts)>,
     },
@@ -465,7 +497,8 @@ pub enum Action {
     AccountKeys {
         change: KeyChange,
     },
-    /// Begins or ends maintenance: the worker gets no more nodes and tasks, but stays a member and keeps its nodes.
+    /// Begins or ends maintenance: the worker gets no more nodes and tasks, but stays a member and
+    /// keeps its nodes.
     HostMaintain {
         peer: String,
         begins: bool,
@@ -480,7 +513,8 @@ pub enum Action {
         job: JobId,
         request: Box<ResourceRequest>,
     },
-    /// Sets how many tasks, across all jobs, may use this named limit at once (one unit each); `None` removes the limit.
+    /// Sets how many tasks, across all jobs, may use this named limit at once (one unit each);
+    /// `None` removes the limit.
     LimitSet {
         name: String,
         most: Option<u32>,
@@ -496,7 +530,8 @@ pub enum Action {
     CertificateChange {
         change: CertificateChange,
     },
-    /// Creates at most 10 jobs with their first tasks, all or none. Each job may wait for those before it.
+    /// Creates at most 10 jobs with their first tasks, all or none. Each job may wait for those
+    /// before it.
     JobsMake {
         jobs: Vec<WholeJob>,
     },
@@ -509,7 +544,8 @@ pub enum Action {
         peer: String,
         is_trusted: bool,
     },
-    /// Sets how many units of this named limit one user may hold at a time; `None`: no per-user cap.
+    /// Sets how many units of this named limit one user may hold at a time; `None`: no per-user
+    /// cap.
     LimitEach {
         name: String,
         each: Option<u32>,
@@ -539,7 +575,8 @@ pub enum Action {
         host: HostKey,
         load: MachineLoad,
     },
-    /// Preempts and requeues running attempts for a waiting job. Skips attempts that may no longer be preempted.
+    /// Preempts and requeues running attempts for a waiting job. Skips attempts that may no longer
+    /// be preempted.
     MakeRoom {
         job: JobKey,
         attempts: Vec<AttemptRef>,
@@ -572,11 +609,13 @@ pub enum Action {
     JobsCheck {
         jobs: Vec<WholeJob>,
     },
-    /// A host's lease has expired. Its tasks are requeued, except for tasks that may keep running without a lease.
+    /// A host's lease has expired. Its tasks are requeued, except for tasks that may keep running
+    /// without a lease.
     LeaseExpired {
         host: HostKey,
     },
-    /// A lost host has reconnected and still runs these attempts. Each attempt counts as running again if its task is still waiting.
+    /// A lost host has reconnected and still runs these attempts. Each attempt counts as running
+    /// again if its task is still waiting.
     Resume {
         node: NodeKey,
         boot: BootId,
@@ -606,7 +645,8 @@ pub enum Action {
         host: HostKey,
         condition: HostCondition,
     },
-    /// Turns a pool of one node into a pool with a node on each machine. The node stays, with its tasks and their output.
+    /// Turns a pool of one node into a pool with a node on each machine. The node stays, with its
+    /// tasks and their output.
     PoolSpread {
         pool: PoolId,
     },
@@ -654,7 +694,8 @@ pub enum Action {
         expires: Timestamp,
         note: String,
     },
-    /// A dummy command of the future release that upgrade tests simulate (`version::play_next_build`). Must stay the last variant.
+    /// A dummy command of the future release that upgrade tests simulate
+    /// (`version::play_next_build`). Must stay the last variant.
     #[cfg(debug_assertions)]
     Rehearse {
         software: String,

@@ -1,10 +1,12 @@
-//! Conditional requests (`jobs-and-tasks.md` §1.3, `batch-wire.md` §7). The state machine checks a write's condition when it applies the
-//! write. The API handlers check the conditions of reads, and reject early the writes that the state machine would reject.
+//! Conditional requests (`jobs-and-tasks.md` §1.3, `batch-wire.md` §7). The state machine checks a
+//! write's condition when it applies the write. The API handlers check the conditions of reads, and
+//! reject early the writes that the state machine would reject.
 
 use super::command::Condition;
 use super::reply::{Refusal, RefusalCode, Version};
 
-/// Why a condition does not hold. A write returns 412 for both variants; a read returns 304 for `NotChanged`.
+/// Why a condition does not hold. A write returns 412 for both variants; a read returns 304 for
+/// `NotChanged`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unmet {
     /// `If-Match` or `If-Unmodified-Since`.
@@ -23,7 +25,8 @@ impl Condition {
             };
         };
         let text = version.etag_text();
-        let names = |tags: &[String]| tags.iter().any(|tag| tag == "*" || tag.eq_ignore_ascii_case(&text));
+        let names =
+            |tags: &[String]| tags.iter().any(|tag| tag == "*" || tag.eq_ignore_ascii_case(&text));
         if self.if_match.as_deref().is_some_and(|tags| !names(tags)) {
             return Err(Unmet::Changed);
         }
@@ -48,7 +51,8 @@ impl Condition {
         self.judge(Some(version)).map_err(|_| RefusalCode::ConditionNotMet.into())
     }
 
-    /// Checks whether a blob with this version may be written. `If-None-Match: *` on an existing blob has its own error code.
+    /// Checks whether a blob with this version may be written. `If-None-Match: *` on an existing
+    /// blob has its own error code.
     pub fn check_blob(&self, version: Option<Version>) -> Result<(), RefusalCode> {
         self.judge(version).map_err(|unmet| {
             let only_new =
@@ -90,7 +94,11 @@ mod tests {
             (Condition { if_unmodified_since: at(9_999), ..any() }, changed, Ok(())),
             (Condition { if_unmodified_since: at(10_000), ..any() }, Ok(()), Ok(())),
             (
-                Condition { if_none_match: tags(&["0xAC"]), if_modified_since: at(11_000), ..any() },
+                Condition {
+                    if_none_match: tags(&["0xAC"]),
+                    if_modified_since: at(11_000),
+                    ..any()
+                },
                 Ok(()),
                 Ok(()),
             ),

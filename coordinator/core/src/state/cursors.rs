@@ -1,9 +1,11 @@
-//! Splits long operations, such as deleting a large job, into steps. A *cursor* records the progress of an operation that may change more
-//! records than one command is allowed to. Each step is called a *slice*. The first step runs at once, and the leader proposes a `Continue`
-//! command for each further step, between other commands.
+//! Splits long operations, such as deleting a large job, into steps. A *cursor* records the
+//! progress of an operation that may change more records than one command is allowed to. Each step
+//! is called a *slice*. The first step runs at once, and the leader proposes a `Continue` command
+//! for each further step, between other commands.
 //!
-//! A cursor is persisted with its position, so the operation survives a change of leader. The job's state decides what the operation does
-//! to a job, so a stronger request (a delete during a disable) simply restarts the operation.
+//! A cursor is persisted with its position, so the operation survives a change of leader. The job's
+//! state decides what the operation does to a job, so a stronger request (a delete during a
+//! disable) simply restarts the operation.
 
 use super::cluster::{Cluster, Event};
 use super::command::CursorKey;
@@ -13,11 +15,14 @@ use super::reply::{Outcome, Reply};
 use super::runs::exits::FinalEnd;
 use super::step::Step;
 use super::tasks::task_set::TaskSet;
-use lote_types::model::{DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey};
+use lote_types::model::{
+    DeallocationOption, DisableTasks, JobKey, JobState, NodeKey, PoolKey, TaskKey,
+};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Maximum number of records that one step of a long operation changes. Other commands wait for one or two such steps at most.
+/// Maximum number of records that one step of a long operation changes. Other commands wait for one
+/// or two such steps at most.
 const SLICE_MAX: usize = 250;
 
 /// Why the attempts of a node end. Add new variants only at the end.
@@ -31,16 +36,19 @@ pub(super) enum NodeWork {
     Lost,
     /// The node's host came back with another boot id.
     Rebooted,
-    /// The host has wiped the node. The node's record is removed once all its attempts have been ended.
+    /// The host has wiped the node. The node's record is removed once all its attempts have been
+    /// ended.
     Gone,
     /// A user disabled scheduling on the node.
     Unscheduled(DeallocationOption),
-    /// Like `Lost`, but spares the tasks that may keep running after the lease expires. Since cluster version 11.
+    /// Like `Lost`, but spares the tasks that may keep running after the lease expires. Since
+    /// cluster version 11.
     Expired,
 }
 
 impl NodeWork {
-    /// The precedence of this reason. If a node has two reasons to end its attempts, the higher value wins.
+    /// The precedence of this reason. If a node has two reasons to end its attempts, the higher
+    /// value wins.
     fn strength(self) -> u8 {
         match self {
             NodeWork::Unscheduled(_) => 0,
@@ -56,7 +64,8 @@ impl NodeWork {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Work {
-    /// Disables, terminates or deletes a job, depending on the job's state. With `force`, the job does not wait for nodes to confirm.
+    /// Disables, terminates or deletes a job, depending on the job's state. With `force`, the job
+    /// does not wait for nodes to confirm.
     Job {
         force: bool,
     },
@@ -105,7 +114,10 @@ impl Cluster {
     }
 
     pub(super) fn start_job_cursor(&mut self, step: &mut Step, job: JobKey, force: bool) {
-        self.advance(step, CursorRecord { key: CursorKey::Job(job), position: 0, work: Work::Job { force } });
+        self.advance(
+            step,
+            CursorRecord { key: CursorKey::Job(job), position: 0, work: Work::Job { force } },
+        );
     }
 
     pub(super) fn start_pool_cursor(&mut self, step: &mut Step, pool: PoolKey, work: Work) {
@@ -128,15 +140,19 @@ impl Cluster {
         }
     }
 
-    /// Runs the next step of a long operation. Persists the progress if the command reaches its limit of changed records first.
+    /// Runs the next step of a long operation. Persists the progress if the command reaches its
+    /// limit of changed records first.
     pub(super) fn advance(&mut self, step: &mut Step, mut record: CursorRecord) {
-        // Cap the size of the step to limit the time spent writing rows. Arrays are exempt, because their new tasks have no rows.
+        // Cap the size of the step to limit the time spent writing rows. Arrays are exempt, because
+        // their new tasks have no rows.
         if record.work != Work::Array {
             step.budget = step.budget.min(SLICE_MAX);
         }
         let done = match (record.key, record.work) {
             (CursorKey::Job(job), work) => self.job_slice(step, job, work, &mut record.position),
-            (CursorKey::Pool(pool), work) => self.pool_slice(step, pool, work, &mut record.position),
+            (CursorKey::Pool(pool), work) => {
+                self.pool_slice(step, pool, work, &mut record.position)
+            }
             (CursorKey::Node(node), Work::Node(work)) => {
                 self.node_slice(step, node, work, &mut record.position)
             }
@@ -202,14 +218,21 @@ impl Cluster {
         let Some(job) = self.jobs.get(&key) else { return true };
         let state = job.record.state;
         let option = job.record.disable_tasks.unwrap_or(DisableTasks::Wait);
-        if matches!(state, JobState::Terminating | JobState::Deleting) && !self.end_preparations(step, key) {
+        if matches!(state, JobState::Terminating | JobState::Deleting)
+            && !self.end_preparations(step, key)
+        {
             return false;
         }
         let Some(job) = self.jobs.get(&key) else { return true };
-        // If release tasks are pending, the tasks are only ended now, and removed after the releases have run.
+        // If release tasks are pending, the tasks are only ended now, and removed after the
+        // releases have run.
         if state == JobState::Deleting && (work == Work::Discard || !self.has_releases(job)) {
-            let tasks: Vec<_> =
-                job.tasks.iter().take(step.budget.saturating_add(1)).map(|(_, task)| task).collect();
+            let tasks: Vec<_> = job
+                .tasks
+                .iter()
+                .take(step.budget.saturating_add(1))
+                .map(|(_, task)| task)
+                .collect();
             for task in tasks {
                 if !step.spend() {
                     return false;
@@ -224,7 +247,9 @@ impl Cluster {
             }
             match (state, option) {
                 (JobState::Disabling, DisableTasks::Wait) => self.recall_task(step, task),
-                (JobState::Disabling, DisableTasks::Requeue) => self.want_back(step, task, Ending::Requeue),
+                (JobState::Disabling, DisableTasks::Requeue) => {
+                    self.want_back(step, task, Ending::Requeue)
+                }
                 (JobState::Disabling, DisableTasks::Terminate) => {
                     self.end_if_running(step, task, FinalEnd::Stopped)
                 }
@@ -238,11 +263,18 @@ impl Cluster {
         true
     }
 
-    fn pool_slice(&mut self, step: &mut Step, key: PoolKey, work: Work, position: &mut u64) -> bool {
+    fn pool_slice(
+        &mut self,
+        step: &mut Step,
+        key: PoolKey,
+        work: Work,
+        position: &mut u64,
+    ) -> bool {
         let Some(pool) = self.pools.get(&key) else { return true };
         let after = u32::try_from(*position).map_or(NodeKey(u32::MAX), NodeKey);
         let start = (Bound::Excluded(after), Bound::Unbounded);
-        let nodes: Vec<_> = pool.nodes.range(start).take(step.budget.saturating_add(1)).copied().collect();
+        let nodes: Vec<_> =
+            pool.nodes.range(start).take(step.budget.saturating_add(1)).copied().collect();
         for node in nodes {
             if !step.spend() {
                 return false;

@@ -1,7 +1,8 @@
-//! A hash over everything the state holds, records and indexes: two clusters with the same digest behave identically.
+//! A hash over everything the state holds, records and indexes: two clusters with the same digest
+//! behave identically.
 //!
-//! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs' round-robin numbers, which are only
-//! fairness hints and are reset when the state is loaded.
+//! Used by tests, the simulator and `lote inspect`; it walks the whole state. It omits the jobs'
+//! round-robin numbers, which are only fairness hints and are reset when the state is loaded.
 
 use super::cluster::Cluster;
 use super::step::ROW_VERSION;
@@ -11,7 +12,8 @@ use std::cmp::Reverse;
 use std::fmt::Debug;
 use std::io::{BufWriter, Write};
 
-/// Size of the write buffer. Formatted text arrives a few bytes at a time, and the hash is many times faster on long pieces.
+/// Size of the write buffer. Formatted text arrives a few bytes at a time, and the hash is many
+/// times faster on long pieces.
 const PIECE_BYTES: usize = 64 * 1024;
 
 struct DigestWriter(BufWriter<blake3::Hasher>);
@@ -22,7 +24,8 @@ impl DigestWriter {
         let _ = writeln!(self.0, "{part:?}");
     }
 
-    /// Hashes a record in its row encoding. Some records are numerous, and encoding takes a tenth of the time of `Debug` formatting.
+    /// Hashes a record in its row encoding. Some records are numerous, and encoding takes a tenth
+    /// of the time of `Debug` formatting.
     fn add_row(&mut self, record: &(impl Serialize + Debug)) {
         match codec::encode(ROW_VERSION, record) {
             Ok(row) => {
@@ -106,7 +109,8 @@ impl Cluster {
         }
         for node in self.nodes.values() {
             sink.add((&node.record, &node.held, &node.load));
-            // Fields that earlier versions lacked are omitted when empty, so that the hashes of those versions stay valid.
+            // Fields that earlier versions lacked are omitted when empty, so that the hashes of
+            // those versions stay valid.
             if !node.open_chores.is_empty() {
                 sink.add(&node.open_chores);
             }

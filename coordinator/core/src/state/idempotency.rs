@@ -1,10 +1,12 @@
 //! Remembers the replies to commands, so that a command proposed twice is applied once.
 //!
-//! A proposal that timed out may have been applied. The proposer retries with the same key and gets the first reply. The state keeps the
-//! last [`ANSWERS_MAX`] replies of the last [`KEPT_MS`], in order, as stored rows, so a rebuilt replica gives the same reply. The proposer
-//! retries a command for 10 s, so [`ANSWERS_MAX`] is enough for 10 000 remembered commands a second; an add of a hundred tasks is one
-//! command. Commands that change nothing when applied again are not remembered ([`Action::is_repeatable`]): they are the bulk of the
-//! traffic, and a repeat may get a different reply (a report that already arrived is then refused as outdated).
+//! A proposal that timed out may have been applied. The proposer retries with the same key and gets
+//! the first reply. The state keeps the last [`ANSWERS_MAX`] replies of the last [`KEPT_MS`], in
+//! order, as stored rows, so a rebuilt replica gives the same reply. The proposer retries a command
+//! for 10 s, so [`ANSWERS_MAX`] is enough for 10 000 remembered commands a second; an add of a
+//! hundred tasks is one command. Commands that change nothing when applied again are not remembered
+//! ([`Action::is_repeatable`]): they are the bulk of the traffic, and a repeat may get a different
+//! reply (a report that already arrived is then refused as outdated).
 
 use super::command::{Action, Command, IdempotencyKey, TaskAdd};
 use super::keys;
@@ -18,15 +20,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 
 pub const ANSWERS_MAX: usize = 100_000;
-/// Maximum number of attempt references in all remembered replies together, so that replies to large `Assign` commands do not fill the
-/// memory.
+/// Maximum number of attempt references in all remembered replies together, so that replies to
+/// large `Assign` commands do not fill the memory.
 pub const WEIGHT_MAX: u64 = 1_000_000;
 pub const KEPT_MS: u64 = 10 * 60 * 1000;
 /// Maximum number of old replies that are deleted each time a new reply is remembered.
 const FORGET_MAX: usize = 16;
 
 impl Action {
-    /// Whether applying the command twice is harmless: it sets an absolute value, or its attempt numbers expose a repeat as outdated.
+    /// Whether applying the command twice is harmless: it sets an absolute value, or its attempt
+    /// numbers expose a repeat as outdated.
     pub fn is_repeatable(&self) -> bool {
         matches!(
             self.bare(),
@@ -62,7 +65,8 @@ impl Action {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Answer {
     Whole(Reply),
-    /// The reply to `TasksAdd`, without the task ids, which the retried command supplies. Accepted tasks' ETags count up from `first`.
+    /// The reply to `TasksAdd`, without the task ids, which the retried command supplies. Accepted
+    /// tasks' ETags count up from `first`.
     Added {
         first: Version,
         refused: Vec<(u32, Refusal)>,
@@ -95,9 +99,12 @@ impl ReplyCache {
         match (answer, command.action.bare()) {
             (Answer::Whole(reply), _) => Some(reply.clone()),
             (Answer::Added { first, refused }, Action::TasksAdd { tasks, .. }) => {
-                // Match release 430dd06 below version 10: it reapplies a repeated add of tasks with extra fields, and reports duplicates.
-                let is_forgotten = version < ClusterVersion::V10 && versions::command::has_extras(tasks);
-                (!is_forgotten).then(|| Ok(Outcome::TasksAdded(expand(*first, refused, tasks.iter()))))
+                // Match release 430dd06 below version 10: it reapplies a repeated add of tasks with
+                // extra fields, and reports duplicates.
+                let is_forgotten =
+                    version < ClusterVersion::V10 && versions::command::has_extras(tasks);
+                (!is_forgotten)
+                    .then(|| Ok(Outcome::TasksAdded(expand(*first, refused, tasks.iter()))))
             }
             // Two different commands drew the same random key; apply both.
             (Answer::Added { .. }, _) => None,
@@ -121,7 +128,8 @@ impl ReplyCache {
             }
             step.delete(keys::remembered(sequence));
         }
-        let remembered = RememberedAnswer { key: command.key, at: step.now, answer: compact(reply) };
+        let remembered =
+            RememberedAnswer { key: command.key, at: step.now, answer: compact(reply) };
         let sequence = self.last + 1;
         step.put(keys::remembered(sequence), &remembered);
         self.load(sequence, remembered);
@@ -147,15 +155,19 @@ impl ReplyCache {
     /// Returns all contents, for the state hash.
     pub fn parts(
         &self,
-    ) -> (impl Iterator<Item = impl Serialize + Debug>, impl Iterator<Item = impl Serialize + Debug>, [u64; 2])
-    {
+    ) -> (
+        impl Iterator<Item = impl Serialize + Debug>,
+        impl Iterator<Item = impl Serialize + Debug>,
+        [u64; 2],
+    ) {
         (self.in_order.iter(), self.by_key.iter(), [self.last, self.weight])
     }
 }
 
 fn compact(reply: &Reply) -> Answer {
     let Ok(Outcome::TasksAdded(tasks)) = reply else { return Answer::Whole(reply.clone()) };
-    let first = tasks.iter().find_map(|(_, result)| result.as_ref().ok().copied()).unwrap_or_default();
+    let first =
+        tasks.iter().find_map(|(_, result)| result.as_ref().ok().copied()).unwrap_or_default();
     let refused = (0_u32..)
         .zip(tasks)
         .filter_map(|(at, (_, result))| result.as_ref().err().map(|refusal| (at, refusal.clone())))

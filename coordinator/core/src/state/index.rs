@@ -1,8 +1,10 @@
-//! In-memory indexes over the records: names, ready queues, counts, and the attempts that each node holds.
+//! In-memory indexes over the records: names, ready queues, counts, and the attempts that each node
+//! holds.
 //!
-//! Every index entry is derived from the records alone (for example [`TaskIndexEntry`] from a task). When a record changes, its entries
-//! before and after are compared and those that differ are updated. So no index is stored, and [`super::Cluster::load`] rebuilds the
-//! indexes by adding every record once.
+//! Every index entry is derived from the records alone (for example [`TaskIndexEntry`] from a
+//! task). When a record changes, its entries before and after are compared and those that differ
+//! are updated. So no index is stored, and [`super::Cluster::load`] rebuilds the indexes by adding
+//! every record once.
 
 mod lazy_box;
 mod standing;
@@ -37,7 +39,8 @@ use super::tasks::task_set::TaskSet;
 use super::versions::rows::{JobRows, PoolRows};
 use lote_types::model::{
     ApplicationId, DeallocationOption, HostCondition, HostKey, HostSurvey, JobId, JobKey, JobState,
-    MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp, Usage,
+    MachineLoad, NodeKey, NodeState, PoolId, PoolKey, ScheduleId, ScheduleKey, TaskKey, Timestamp,
+    Usage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,14 +80,16 @@ pub(super) struct Account {
     pub users: BTreeSet<String>,
     /// Certificates by thumbprint.
     pub certificates: BTreeMap<String, Certificate>,
-    /// Number of jobs and schedules that count for the quota. A schedule's jobs count as part of the schedule.
+    /// Number of jobs and schedules that count for the quota. A schedule's jobs count as part of
+    /// the schedule.
     pub jobs_active: u32,
     /// Each user's number of active jobs (a part of `jobs_active`) and of waiting tasks.
     pub queued: BTreeMap<Arc<str>, Queued>,
     /// Two sets of jobs, each oldest first: index 0 holds unfinished jobs, index 1 completed jobs.
     pub jobs_by_end: [BTreeSet<JobKey>; 2],
     pub groups: JobSearchIndex,
-    /// Jobs with tasks that may start, by the name of the pool they wait for; the pool need not exist.
+    /// Jobs with tasks that may start, by the name of the pool they wait for; the pool need not
+    /// exist.
     pub queues: BTreeMap<PoolId, Queue>,
     /// Recent resource usage of each user who has or had tasks on nodes, for fair share.
     pub people: BTreeMap<Person, RecentUsage>,
@@ -137,7 +142,14 @@ pub(super) struct Host {
 
 impl Host {
     pub fn new(record: HostRecord) -> Host {
-        Host { record, nodes: BTreeSet::new(), load: None, drain: None, condition: None, survey: None }
+        Host {
+            record,
+            nodes: BTreeSet::new(),
+            load: None,
+            drain: None,
+            condition: None,
+            survey: None,
+        }
     }
 }
 
@@ -171,7 +183,8 @@ impl NodeCounts {
 #[derive(Debug, Clone)]
 pub(super) struct Pool {
     pub record: PoolRecord,
-    /// The data needed to write the pool's rows in an older release's format; `None` once the rows use the current format.
+    /// The data needed to write the pool's rows in an older release's format; `None` once the rows
+    /// use the current format.
     pub released: Option<PoolRows>,
     pub nodes: BTreeSet<NodeKey>,
     pub by_name: BTreeMap<String, NodeKey>,
@@ -207,7 +220,11 @@ impl Pool {
     }
 
     pub fn target(&self, dedicated: bool) -> u32 {
-        if dedicated { self.record.spec.target_dedicated } else { self.record.spec.target_low_priority }
+        if dedicated {
+            self.record.spec.target_dedicated
+        } else {
+            self.record.spec.target_low_priority
+        }
     }
 }
 
@@ -235,7 +252,8 @@ pub struct NodeLoad {
     pub assigned_slots: u32,
     pub running: u32,
     pub running_slots: u32,
-    /// Number of attempts that the cluster state records as ended, but whose end the node has not confirmed yet.
+    /// Number of attempts that the cluster state records as ended, but whose end the node has not
+    /// confirmed yet.
     pub closing: u32,
 }
 
@@ -251,7 +269,8 @@ impl NodeLoad {
     }
 }
 
-/// The status of a job's manager task: whether it waits for a node, and whether it has ever started.
+/// The status of a job's manager task: whether it waits for a node, and whether it has ever
+/// started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ManagerTaskStatus {
     pub task: TaskKey,
@@ -270,7 +289,8 @@ impl ManagerTaskStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs {
     pub slots: u16,
-    /// Whether the task needs the node to itself: the node must be empty, and the task takes all slots.
+    /// Whether the task needs the node to itself: the node must be empty, and the task takes all
+    /// slots.
     pub is_alone: bool,
     /// Whether the task needs a dedicated node, and so must not run on a low-priority node.
     pub dedicated: bool,
@@ -289,7 +309,8 @@ impl Needs {
 
     /// Whether a node of this kind and with this load suits the task, ignoring slots.
     pub fn allows(self, dedicated: bool, load: NodeLoad) -> bool {
-        (dedicated || !self.dedicated) && (!self.is_alone || (load.tasks() == 0 && load.closing == 0))
+        (dedicated || !self.dedicated)
+            && (!self.is_alone || (load.tasks() == 0 && load.closing == 0))
     }
 }
 
@@ -304,7 +325,8 @@ pub(super) enum OfferedTasks<'a> {
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub record: JobRecord,
-    /// The data needed to write the job's rows in an older release's format; `None` once the rows use the current format.
+    /// The data needed to write the job's rows in an older release's format; `None` once the rows
+    /// use the current format.
     pub released: Option<JobRows>,
     /// The user who owns the job; `None`: the account itself.
     pub owner: Person,
@@ -312,14 +334,16 @@ pub(super) struct Job {
     pub tasks: Names,
     /// The job's manager task, while it exists.
     pub manager: Option<ManagerTaskStatus>,
-    /// Ready single-node tasks, grouped by the slots they need, oldest first. Multi-node tasks are in `ready_gangs`.
+    /// Ready single-node tasks, grouped by the slots they need, oldest first. Multi-node tasks are
+    /// in `ready_gangs`.
     pub ready: BTreeMap<u16, TaskSet>,
     pub ready_gangs: LazyBox<TaskSet>,
     /// The job's multi-node tasks.
     pub gangs: LazyBox<BTreeSet<TaskKey>>,
     /// Subtasks that still occupy their nodes.
     pub open_subtasks: LazyBox<BTreeSet<TaskKey>>,
-    /// Tasks with an attempt on some node: assigned, running, or ended without the node's confirmation yet.
+    /// Tasks with an attempt on some node: assigned, running, or ended without the node's
+    /// confirmation yet.
     pub held: TaskSet,
     /// Failed tasks, ordered by their end time.
     pub failed: LazyBox<BTreeSet<(Timestamp, TaskKey)>>,
@@ -343,13 +367,16 @@ pub(super) struct Job {
     pub live: u64,
     /// The slots that the assigned or running tasks use.
     pub used_slots: u64,
-    /// Round-robin number of the job's last assignment. Only a hint for fairness among equal jobs: not stored, zero after a load.
+    /// Round-robin number of the job's last assignment. Only a hint for fairness among equal jobs:
+    /// not stored, zero after a load.
     pub turn: u64,
     /// The job's entry in its pool's queue.
     pub queued: Option<Box<QueueEntry>>,
-    /// When the job last entered its pool's queue; set only if it did so after its last state change.
+    /// When the job last entered its pool's queue; set only if it did so after its last state
+    /// change.
     pub ready_since: Option<Timestamp>,
-    /// The longest run time among the job's ended tasks, in milliseconds. Only a hint for estimates; not stored.
+    /// The longest run time among the job's ended tasks, in milliseconds. Only a hint for
+    /// estimates; not stored.
     pub longest_run_ms: Option<u64>,
 }
 
@@ -387,7 +414,8 @@ impl Job {
         }
     }
 
-    /// Frees the memory of an ended job's empty indexes. That matters because most stored jobs have ended.
+    /// Frees the memory of an ended job's empty indexes. That matters because most stored jobs have
+    /// ended.
     pub fn release_room(&mut self) {
         if self.ready.is_empty() {
             self.ready = BTreeMap::new();
@@ -397,17 +425,21 @@ impl Job {
         }
     }
 
-    /// Whether `maxParallelTasks` allows one more task, on top of the assigned and running tasks and `more` others.
+    /// Whether `maxParallelTasks` allows one more task, on top of the assigned and running tasks
+    /// and `more` others.
     pub fn below_parallel_limit(&self, more: u64) -> bool {
         u64::try_from(self.record.spec.max_parallel_tasks)
             .map_or(true, |max| self.live.saturating_add(more) < max)
     }
 
-    /// Returns the tasks that may be assigned now, by the slots they need. A manager that waits for a node goes first, and until it has
-    /// started once no other task is offered (`jobs-and-tasks.md` §7.1).
+    /// Returns the tasks that may be assigned now, by the slots they need. A manager that waits for
+    /// a node goes first, and until it has started once no other task is offered
+    /// (`jobs-and-tasks.md` §7.1).
     pub fn offered(&self) -> OfferedTasks<'_> {
         match &self.manager {
-            _ if self.record.spec.is_partial || self.record.cluster_hold().is_some() => OfferedTasks::Nothing,
+            _ if self.record.spec.is_partial || self.record.cluster_hold().is_some() => {
+                OfferedTasks::Nothing
+            }
             Some(manager) if manager.ready => OfferedTasks::Manager(manager.task),
             Some(manager) if !manager.began => OfferedTasks::Nothing,
             _ => OfferedTasks::Tasks(&self.ready),
@@ -462,7 +494,8 @@ impl Job {
 #[derive(Debug, Clone)]
 pub(super) struct Schedule {
     pub record: ScheduleRecord,
-    /// The data needed to write the schedule's rows in an older release's format; `None` once the rows use the current format.
+    /// The data needed to write the schedule's rows in an older release's format; `None` once the
+    /// rows use the current format.
     pub released: Option<JobRows>,
     /// The schedule's jobs that still exist.
     pub jobs: BTreeSet<JobKey>,
@@ -487,7 +520,8 @@ impl Node {
         }
     }
 
-    /// Returns the option that a user chose for ending the node's tasks; `None` for a preempted node, as no user requests a preemption.
+    /// Returns the option that a user chose for ending the node's tasks; `None` for a preempted
+    /// node, as no user requests a preemption.
     pub fn asked(&self) -> Option<DeallocationOption> {
         self.record.leaving.filter(|_| self.renewal != Some(NodeTransition::Preempting))
     }
@@ -496,7 +530,8 @@ impl Node {
         self.renewal.is_some_and(NodeTransition::has_no_host)
     }
 
-    /// Whether the node is leaving its pool for good. False during a reimage, reboot or similar change, after which the node returns.
+    /// Whether the node is leaving its pool for good. False during a reimage, reboot or similar
+    /// change, after which the node returns.
     pub fn is_leaving(&self) -> bool {
         self.record.leaving.is_some() && self.renewal.is_none()
     }

@@ -1,4 +1,5 @@
-//! A set of integers, stored as runs of consecutive numbers. Its size depends only on the number of gaps.
+//! A set of integers, stored as runs of consecutive numbers. Its size depends only on the number of
+//! gaps.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ impl Intervals {
         if self.contains(number) {
             return None;
         }
-        let start = number.checked_sub(1).and_then(|left| self.run_of(left)).map_or(number, |run| run.0);
+        let start =
+            number.checked_sub(1).and_then(|left| self.run_of(left)).map_or(number, |run| run.0);
         let right = number.checked_add(1).and_then(|right| self.run_of(right));
         let swallowed = right.map(|(start, _)| start);
         if let Some(old) = swallowed {
@@ -45,8 +47,9 @@ impl Intervals {
 
     /// Loads a stored run. Fails if the run is empty, or touches or overlaps another run.
     pub fn load(&mut self, start: i32, end: i32) -> Result<(), String> {
-        let meets =
-            |other: (&i32, &i32)| *other.0 <= end.saturating_add(1) && *other.1 >= start.saturating_sub(1);
+        let meets = |other: (&i32, &i32)| {
+            *other.0 <= end.saturating_add(1) && *other.1 >= start.saturating_sub(1)
+        };
         let before = self.0.range(..=end.saturating_add(1)).next_back().is_some_and(meets);
         if end < start || before {
             return Err(format!("the run {start} to {end} meets another or is empty"));

@@ -1,11 +1,13 @@
-//! Invariants that hold after any sequence of committed commands. Each has a name and a file; tests, the simulator and a debug endpoint
-//! call the same functions.
+//! Invariants that hold after any sequence of committed commands. Each has a name and a file;
+//! tests, the simulator and a debug endpoint call the same functions.
 //!
-//! Some invariants concern a single state, others the transition from the previous one; for those, a [`Watch`] remembers the last state it
-//! checked. Checking after every command catches everything; checking less often only weakens the transition checks.
+//! Some invariants concern a single state, others the transition from the previous one; for those,
+//! a [`Watch`] remembers the last state it checked. Checking after every command catches
+//! everything; checking less often only weakens the transition checks.
 //!
-//! Every check scans all records. Tasks are numerous, and fetching a record costs more than checking it. So each round of checks fetches a
-//! task once, runs the per-task checks on it, and keeps a summary for the checks over all tasks.
+//! Every check scans all records. Tasks are numerous, and fetching a record costs more than
+//! checking it. So each round of checks fetches a task once, runs the per-task checks on it, and
+//! keeps a summary for the checks over all tasks.
 
 mod arrays_know_their_tasks;
 mod completed_tasks_stay_completed;
@@ -109,15 +111,21 @@ struct Observation<'a> {
 }
 
 impl<'a> Observation<'a> {
-    /// The tasks that changed since the previous check, as (old, new) pairs. The old summary is `None` for a new task.
-    fn changed(&self) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
+    /// The tasks that changed since the previous check, as (old, new) pairs. The old summary is
+    /// `None` for a new task.
+    fn changed(
+        &self,
+    ) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
         let mut seen = self.seen.iter().peekable();
         let pairs = self.tasks.iter().map(move |is| (next_of(&mut seen, is.key), is));
         pairs.filter(|(was, is)| *was != Some(is))
     }
 
-    /// Like `changed` if the checks run after every command; otherwise empty, as several commands may have changed a task.
-    fn changed_by_one(&self) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
+    /// Like `changed` if the checks run after every command; otherwise empty, as several commands
+    /// may have changed a task.
+    fn changed_by_one(
+        &self,
+    ) -> impl Iterator<Item = (Option<&'a TaskSummary>, &'a TaskSummary)> + use<'a> {
         let tasks = if self.before.every_step { self.tasks } else { &[] };
         Observation { tasks, ..*self }.changed()
     }
@@ -126,7 +134,8 @@ impl<'a> Observation<'a> {
 type Check = fn(&PreviousState, &Cluster) -> Result<(), String>;
 type ObservationCheck = fn(&Observation) -> Result<(), String>;
 /// Checks one task, given its previous summary (`None` for a new task) and its current record.
-type TaskCheck = fn(&PreviousState, &Cluster, Option<&TaskSummary>, &TaskRecord) -> Result<(), String>;
+type TaskCheck =
+    fn(&PreviousState, &Cluster, Option<&TaskSummary>, &TaskRecord) -> Result<(), String>;
 
 /// The invariants of single tasks, each with its name.
 const OF_TASKS: [(&str, TaskCheck); 5] = [
@@ -159,20 +168,25 @@ const OF_ALL: [(&str, Check); 8] = [
     ("time_never_runs_backwards", time_never_runs_backwards::check),
 ];
 
-/// Checks a cluster's invariants repeatedly, and remembers the previous state for the transition checks.
+/// Checks a cluster's invariants repeatedly, and remembers the previous state for the transition
+/// checks.
 #[derive(Debug, Default)]
 pub struct Watch {
     before: PreviousState,
     /// Task summaries of the previous check, in key order.
     seen: Vec<TaskSummary>,
-    /// Buffer for the next check's task summaries. Reused because it is large when there are many tasks.
+    /// Buffer for the next check's task summaries. Reused because it is large when there are many
+    /// tasks.
     spare: Vec<TaskSummary>,
 }
 
 impl Watch {
     /// Creates a checker that must be called after every command. This enables stricter checks.
     pub fn every_step() -> Watch {
-        Watch { before: PreviousState { every_step: true, ..PreviousState::default() }, ..Watch::default() }
+        Watch {
+            before: PreviousState { every_step: true, ..PreviousState::default() },
+            ..Watch::default()
+        }
     }
 
     /// Creates a checker that may be called at any interval.
@@ -214,8 +228,12 @@ impl Watch {
     }
 }
 
-/// Advances `seen` to `key` and returns that task's summary, if any. Callers must pass keys in ascending order.
-fn next_of<'a>(seen: &mut Peekable<Iter<'a, TaskSummary>>, key: TaskKey) -> Option<&'a TaskSummary> {
+/// Advances `seen` to `key` and returns that task's summary, if any. Callers must pass keys in
+/// ascending order.
+fn next_of<'a>(
+    seen: &mut Peekable<Iter<'a, TaskSummary>>,
+    key: TaskKey,
+) -> Option<&'a TaskSummary> {
     while seen.next_if(|seen| seen.key < key).is_some() {}
     seen.next_if(|seen| seen.key == key)
 }

@@ -1,7 +1,8 @@
 //! Jobs: their states and the operations on them (`jobs-and-tasks.md` §2, §3).
 //!
-//! [`Cluster::settle_job`] ends the transitional states: `disabling` when no task has an attempt on a node any more, `terminating` when
-//! every node has confirmed that its attempts ended, `deleting` when the last task is removed. A job is never in state `enabling`.
+//! [`Cluster::settle_job`] ends the transitional states: `disabling` when no task has an attempt on
+//! a node any more, `terminating` when every node has confirmed that its attempts ended, `deleting`
+//! when the last task is removed. A job is never in state `enabling`.
 
 pub(super) mod auto_pools;
 mod cluster_holds;
@@ -41,8 +42,8 @@ use super::step::Step;
 use super::tasks::leftovers;
 use super::version::ClusterVersion;
 use lote_types::model::{
-    AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId, ScheduleKey,
-    TaskFailureAction, Timestamp,
+    AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
+    ScheduleKey, TaskFailureAction, Timestamp,
 };
 use lote_types::spec::{JobSpec, StartConditions};
 use std::sync::Arc;
@@ -52,7 +53,8 @@ use wishes::JobHostsAndStart;
 pub const JOBS_ACTIVE_MAX: u32 = 20_000;
 /// The value of `JOBS_ACTIVE_MAX` before cluster version 10.
 const JOBS_ACTIVE_ONCE: u32 = 1_000;
-/// How long a job created with `terminatejob` and no tasks waits for its first task before it terminates (spec §3.9).
+/// How long a job created with `terminatejob` and no tasks waits for its first task before it
+/// terminates (spec §3.9).
 pub const EMPTY_GRACE_MS: u64 = 60_000;
 
 const REASON_USER: &str = "UserTerminate";
@@ -60,12 +62,15 @@ const REASON_WALL_CLOCK: &str = "MaxWallClockTimeExpiry";
 const REASON_ALL_COMPLETE: &str = "AllTasksComplete";
 const REASON_TASK_FAILED: &str = "TaskFailed";
 
-/// Whether a job counts for the quota. A job that a schedule made does not; the schedule counts instead.
+/// Whether a job counts for the quota. A job that a schedule made does not; the schedule counts
+/// instead.
 pub(super) fn counts_as_active(record: &JobRecord) -> bool {
-    !matches!(record.state, JobState::Completed | JobState::Deleting) && record.id.schedule().is_none()
+    !matches!(record.state, JobState::Completed | JobState::Deleting)
+        && record.id.schedule().is_none()
 }
 
-/// Returns the refusal that most operations get if the job is terminating, completed or being deleted.
+/// Returns the refusal that most operations get if the job is terminating, completed or being
+/// deleted.
 fn ended(state: JobState) -> Result<(), Refusal> {
     match state {
         JobState::Terminating => Err(RefusalCode::JobBeingTerminated.into()),
@@ -75,12 +80,13 @@ fn ended(state: JobState) -> Result<(), Refusal> {
     }
 }
 
-/// Returns the job's deadlines: its time limit, the end of its wait for tasks, the removal of its preparation directories, the time at
-/// which it is enabled automatically, and its begin time.
+/// Returns the job's deadlines: its time limit, the end of its wait for tasks, the removal of its
+/// preparation directories, the time at which it is enabled automatically, and its begin time.
 fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
     let record = &job.record;
     let limit = record.spec.constraints.max_wall_clock.as_limit_ms();
-    let wall_clock = limit.filter(|_| ended(record.state).is_ok()).map(|ms| record.created.plus_ms(ms));
+    let wall_clock =
+        limit.filter(|_| ended(record.state).is_ok()).map(|ms| record.created.plus_ms(ms));
     let enable_at = job.wishes.enable_at.filter(|_| record.state == JobState::Disabled);
     [
         wall_clock.map(|at| (at, Deadline::JobWallClock(record.key))),
@@ -92,7 +98,8 @@ fn deadlines(job: &Job) -> [Option<(Timestamp, Deadline)>; 5] {
 }
 
 impl JobRecord {
-    /// Returns the terminate reason to show to callers who may not read the job. The default reason replaces any user-written text.
+    /// Returns the terminate reason to show to callers who may not read the job. The default reason
+    /// replaces any user-written text.
     pub fn public_reason(&self) -> Option<String> {
         let own = [
             REASON_WALL_CLOCK,
@@ -102,7 +109,10 @@ impl JobRecord {
             schedules::REASON_SCHEDULE,
         ];
         let reason = self.terminate_reason.as_deref()?;
-        Some(if self.is_skipped() || own.contains(&reason) { reason } else { REASON_USER }.to_owned())
+        Some(
+            if self.is_skipped() || own.contains(&reason) { reason } else { REASON_USER }
+                .to_owned(),
+        )
     }
 
     /// Creates the record of a new job.
@@ -160,7 +170,8 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
-    /// Checks that the account may create this job, after the `new` jobs of the same command. Returns the spec to store.
+    /// Checks that the account may create this job, after the `new` jobs of the same command.
+    /// Returns the spec to store.
     pub(super) fn check_new_job(
         &mut self,
         step: &Step,
@@ -173,20 +184,33 @@ impl Cluster {
         }
         let account = self.account_mut(step.account)?;
         if let Some(existing) = account.jobs.get(&spec.id).copied() {
-            let deleting = self.jobs.get(&existing).is_some_and(|job| job.record.state == JobState::Deleting);
+            let deleting =
+                self.jobs.get(&existing).is_some_and(|job| job.record.state == JobState::Deleting);
             let code = if deleting { RefusalCode::JobBeingDeleted } else { RefusalCode::JobExists };
             return Err(code.into());
         }
-        let taken = ScheduleId::new(spec.id.as_str()).is_ok_and(|id| account.schedules.contains_key(&id));
+        let taken =
+            ScheduleId::new(spec.id.as_str()).is_ok_and(|id| account.schedules.contains_key(&id));
         if taken {
             return Err(RefusalCode::JobScheduleWithSameIdExists.into());
         }
-        self.check_open_jobs(step.account, people::owner_of(spec).as_deref(), new.len() as u64 + 1)?;
+        self.check_open_jobs(
+            step.account,
+            people::owner_of(spec).as_deref(),
+            new.len() as u64 + 1,
+        )?;
         self.check_manager(step.account, spec)?;
-        let request = spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
-        let start = spec.start.clone().map(|start| self.admit_start(step, *start, new)).transpose()?;
+        let request =
+            spec.request.as_deref().map(|request| self.read_request(request)).transpose()?;
+        let start =
+            spec.start.clone().map(|start| self.admit_start(step, *start, new)).transpose()?;
         let retry_of = spec.retry_of.map(|job| self.check_retry(step.account, job)).transpose()?;
-        Ok(JobSpec { request, start: start.and_then(StartConditions::for_spec), retry_of, ..spec.clone() })
+        Ok(JobSpec {
+            request,
+            start: start.and_then(StartConditions::for_spec),
+            retry_of,
+            ..spec.clone()
+        })
     }
 
     /// Creates a job. The caller must have checked that its id is unused.
@@ -199,8 +223,10 @@ impl Cluster {
     ) -> (JobKey, Version) {
         self.meta.last_job = self.meta.last_job.next();
         let key = self.meta.last_job;
-        let made =
-            spec.auto_pool.as_ref().map(|auto| self.make_auto_pool(step, account, auto, key, schedule));
+        let made = spec
+            .auto_pool
+            .as_ref()
+            .map(|auto| self.make_auto_pool(step, account, auto, key, schedule));
         let (pool, failure) = made.unwrap_or_default();
         spec.pool = pool.unwrap_or(spec.pool);
         self.give_default_memory(account, &mut spec);
@@ -235,8 +261,8 @@ impl Cluster {
         job.wishes = JobHostsAndStart::of(&job.record.spec);
         let record = &job.record;
         let account = self.accounts.get_mut(&record.account);
-        let account =
-            account.ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
+        let account = account
+            .ok_or_else(|| LoadError::Inconsistent(format!("job {} has no account", record.key)))?;
         account.jobs.insert(record.id.clone(), record.key);
         account.note_queued(&job.owner, Queued::default(), job.queued());
         account.note_end(record.key, record.state);
@@ -255,8 +281,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Changes a job's record: writes the row and updates deadlines and quota. The caller must set the new version.
-    pub(super) fn change_job(&mut self, step: &mut Step, key: JobKey, change: impl FnOnce(&mut JobRecord)) {
+    /// Changes a job's record: writes the row and updates deadlines and quota. The caller must set
+    /// the new version.
+    pub(super) fn change_job(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        change: impl FnOnce(&mut JobRecord),
+    ) {
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let standing = |job: &Job| (deadlines(job), job.queued(), job.record.state);
         let before = standing(job);
@@ -285,7 +317,8 @@ impl Cluster {
             if let Some(account) = self.accounts.get_mut(&record.account) {
                 account.note_end(key, after.2);
             }
-            // A schedule runs one job at a time, so recheck it: this job's end may let the next job start.
+            // A schedule runs one job at a time, so recheck it: this job's end may let the next job
+            // start.
             let account = record.account;
             let id = record.id.clone();
             step.schedules.extend(self.schedule_of(account, &id));
@@ -330,14 +363,20 @@ impl Cluster {
         let option = match record.state {
             JobState::Disabled => return Ok(Outcome::Record(record.version)),
             JobState::Enabling => return Err(RefusalCode::OperationInvalidForCurrentState.into()),
-            // The job is already being disabled: apply the stronger of the old and new options to its running tasks.
+            // The job is already being disabled: apply the stronger of the old and new options to
+            // its running tasks.
             JobState::Disabling => record.disable_tasks.map_or(tasks, |old| old.max(tasks)),
             _ => tasks,
         };
         Ok(Outcome::Record(self.begin_disable(step, key, option)))
     }
 
-    pub(super) fn begin_disable(&mut self, step: &mut Step, key: JobKey, option: DisableTasks) -> Version {
+    pub(super) fn begin_disable(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        option: DisableTasks,
+    ) -> Version {
         let version = self.next_version(step);
         let now = step.now;
         self.change_job(step, key, |record| {
@@ -349,7 +388,12 @@ impl Cluster {
         version
     }
 
-    pub(super) fn enable_job(&mut self, step: &mut Step, id: &JobId, condition: &Condition) -> Reply {
+    pub(super) fn enable_job(
+        &mut self,
+        step: &mut Step,
+        id: &JobId,
+        condition: &Condition,
+    ) -> Reply {
         let key = self.job_to_change(step, id, condition)?.key;
         self.lift_conditions(step, key);
         let record = &self.job_named(step, id)?.record;
@@ -436,7 +480,10 @@ impl Cluster {
         self.requeue_job(key);
         if force {
             self.drop_cursor(step, CursorKey::Releases(key));
-            self.advance(step, CursorRecord { key: CursorKey::Job(key), position: 0, work: Work::Discard });
+            self.advance(
+                step,
+                CursorRecord { key: CursorKey::Job(key), position: 0, work: Work::Discard },
+            );
         } else {
             self.start_job_cursor(step, key, true);
         }
@@ -444,7 +491,11 @@ impl Cluster {
     }
 
     pub(super) fn expire_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
-        if self.end_expired(step, key) { Ok(Outcome::Done) } else { Err(RefusalCode::Fenced.into()) }
+        if self.end_expired(step, key) {
+            Ok(Outcome::Done)
+        } else {
+            Err(RefusalCode::Fenced.into())
+        }
     }
 
     /// Ends a job whose wall clock ran out.
@@ -457,10 +508,12 @@ impl Cluster {
         due
     }
 
-    /// Terminates or disables a job as a task's exit action demands, if the job opted in (spec §6.2).
+    /// Terminates or disables a job as a task's exit action demands, if the job opted in
+    /// (spec §6.2).
     pub(super) fn exit_job(&mut self, step: &mut Step, key: JobKey, action: ExitJobAction) {
         let Some(job) = self.jobs.get(&key) else { return };
-        let opted_in = job.record.spec.on_task_failure == TaskFailureAction::PerformExitOptionsJobAction;
+        let opted_in =
+            job.record.spec.on_task_failure == TaskFailureAction::PerformExitOptionsJobAction;
         if !opted_in || ended(job.record.state).is_err() {
             return;
         }
@@ -470,7 +523,8 @@ impl Cluster {
                 self.begin_terminate(step, key, REASON_TASK_FAILED, false);
             }
             ExitJobAction::Disable => {
-                // A job that is already disabling or disabled keeps its earlier choice of what happens to running tasks.
+                // A job that is already disabling or disabled keeps its earlier choice of what
+                // happens to running tasks.
                 if job.record.state == JobState::Active {
                     self.begin_disable(step, key, DisableTasks::Requeue);
                 }
@@ -555,7 +609,8 @@ impl Cluster {
         }
     }
 
-    /// Moves a terminating job to `completed`, once its nodes have confirmed the end or no confirmation is needed.
+    /// Moves a terminating job to `completed`, once its nodes have confirmed the end or no
+    /// confirmation is needed.
     pub(super) fn complete_terminating(&mut self, step: &mut Step, key: JobKey) {
         if self.jobs.get(&key).is_none_or(|job| job.record.state != JobState::Terminating) {
             return;
@@ -570,7 +625,8 @@ impl Cluster {
         if let Some(job) = self.jobs.get_mut(&key) {
             job.release_room();
         }
-        // The job does not wait for these release tasks, but they must still start before its auto pool is deleted.
+        // The job does not wait for these release tasks, but they must still start before its auto
+        // pool is deleted.
         self.begin_releases(step, key);
         self.drop_job_pool(step, key);
     }

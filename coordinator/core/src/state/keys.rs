@@ -1,5 +1,6 @@
-//! Keys of store rows: `[account u32][table u8][key…]`, all big-endian. This keeps the rows of one account's table adjacent, and makes
-//! sequentially numbered records append in key order (sled needs that; `docs/development/dependencies.md`).
+//! Keys of store rows: `[account u32][table u8][key…]`, all big-endian. This keeps the rows of one
+//! account's table adjacent, and makes sequentially numbered records append in key order (sled
+//! needs that; `docs/development/dependencies.md`).
 
 mod tables;
 
@@ -9,8 +10,8 @@ use super::command::CursorKey;
 use super::jobs::dependencies::Dependency;
 use super::people::ledger::Day;
 use lote_types::model::{
-    AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, ScheduleKey, TaskId, TaskKey,
-    TokenId,
+    AccountId, ApplicationId, Attempt, HostKey, JobKey, NodeKey, PoolKey, ScheduleKey, TaskId,
+    TaskKey, TokenId,
 };
 use smallvec::SmallVec;
 
@@ -84,7 +85,8 @@ pub fn pool_samples(account: AccountId, pool: PoolKey, block: u32) -> RowKey {
     key(account, Table::PoolSamples, &rest)
 }
 
-/// The key of a past attempt's row. Keys repeat every [`super::PAST_ATTEMPTS_MAX`] attempts, so newer attempts overwrite older ones.
+/// The key of a past attempt's row. Keys repeat every [`super::PAST_ATTEMPTS_MAX`] attempts, so
+/// newer attempts overwrite older ones.
 pub fn past_attempt(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
     key(account, Table::PastAttempt, &of_attempt(task, attempt))
 }
@@ -119,7 +121,8 @@ pub fn result(account: AccountId, task: TaskKey, attempt: Attempt) -> RowKey {
     key(account, Table::Result, &of_attempt(task, attempt))
 }
 
-/// The key of the row that records the container of a task, subtask, job preparation task or job release task.
+/// The key of the row that records the container of a task, subtask, job preparation task or job
+/// release task.
 pub fn task_container(account: AccountId, task: TaskKey) -> RowKey {
     key(account, Table::TaskContainer, &task.0.to_be_bytes())
 }
@@ -463,7 +466,8 @@ fn of_job(account: AccountId, table: Table, job: JobKey, kind: u8, rest: &[u8]) 
     key(account, table, &parts)
 }
 
-/// The key of a range of numeric task ids that satisfy dependencies. `start` is the range's first id.
+/// The key of a range of numeric task ids that satisfy dependencies. `start` is the range's first
+/// id.
 pub fn satisfied_run(account: AccountId, job: JobKey, kind: u8, start: i32) -> RowKey {
     of_job(account, Table::Satisfied, job, kind, &ordered(start))
 }

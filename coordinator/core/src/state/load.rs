@@ -18,7 +18,9 @@ use super::step::ROW_VERSION;
 use super::tasks::arrays::{ArrayRecord, ArraySegmentRecord};
 use super::versions::load::ReleasedRecords;
 use super::{Cluster, rows, version};
-use lote_types::model::{AccountId, HostKey, JobKey, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage};
+use lote_types::model::{
+    AccountId, HostKey, JobKey, NodeKey, PoolKey, TaskId, TaskKey, Timestamp, Usage,
+};
 use lote_types::protocol::codec;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -42,7 +44,8 @@ fn row_error(key: &[u8], why: impl ToString) -> LoadError {
 
 impl<'a> Row<'a> {
     fn new(key: &'a [u8], value: &'a [u8]) -> Result<Row<'a>, LoadError> {
-        let (account, table, rest) = keys::split(key).ok_or_else(|| row_error(key, "no such table"))?;
+        let (account, table, rest) =
+            keys::split(key).ok_or_else(|| row_error(key, "no such table"))?;
         Ok(Row { key, value, account, table, rest })
     }
 
@@ -51,7 +54,8 @@ impl<'a> Row<'a> {
     }
 
     fn decode<T: DeserializeOwned>(&self) -> Result<T, LoadError> {
-        codec::decode(ROW_VERSION, self.value, codec::LIMIT_DEFAULT).map_err(|error| self.error(error))
+        codec::decode(ROW_VERSION, self.value, codec::LIMIT_DEFAULT)
+            .map_err(|error| self.error(error))
     }
 
     fn decode_with_spec<T: DeserializeOwned>(&self) -> Result<T, LoadError> {
@@ -96,7 +100,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Records that refer to other records, and therefore enter the state only after all rows have been read.
+/// Records that refer to other records, and therefore enter the state only after all rows have been
+/// read.
 #[derive(Default)]
 struct Pending {
     released: ReleasedRecords,
@@ -141,7 +146,8 @@ struct PendingUsage {
 }
 
 impl Cluster {
-    /// Rebuilds the state from stored rows, given in key order. Refuses a cluster version that this build does not support.
+    /// Rebuilds the state from stored rows, given in key order. Refuses a cluster version that this
+    /// build does not support.
     pub fn load(rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Result<Cluster, LoadError> {
         let mut cluster = Cluster::default();
         let mut pending = Pending::default();
@@ -187,7 +193,9 @@ impl Cluster {
                 self.cursors.insert(record.key, record);
             }
 
-            Table::Account => _ = self.accounts.insert(AccountId(row.number()?), Account::new(row.decode()?)),
+            Table::Account => {
+                _ = self.accounts.insert(AccountId(row.number()?), Account::new(row.decode()?))
+            }
             Table::AccountUser => _ = row.account(self)?.users.insert(row.name()?.to_owned()),
             Table::AccessToken => {
                 let token: AccessToken = row.decode()?;
@@ -204,7 +212,9 @@ impl Cluster {
             }
 
             Table::Person => _ = self.roster.insert(row.name()?.to_owned(), row.decode()?),
-            Table::OverdueStart => _ = row.account(self)?.overdue_starts.insert(row.person()?, row.decode()?),
+            Table::OverdueStart => {
+                _ = row.account(self)?.overdue_starts.insert(row.person()?, row.decode()?)
+            }
             Table::Recent => usage.recent.push((account, row.person()?, row.decode()?)),
             Table::Sample => usage.samples.push((account, row.decode()?)),
             Table::PastTime => usage.past_times_ms.push((row.task()?, row.decode()?)),
@@ -220,11 +230,17 @@ impl Cluster {
             Table::HostLoad => row.host(self)?.load = Some(row.decode()?),
             Table::HostSurvey => row.host(self)?.survey = Some(row.decode()?),
             Table::HostCondition => row.host(self)?.condition = Some(row.decode()?),
-            Table::PlannedDrain => self.load_planned_drain(HostKey(row.number()?), row.decode()?)?,
-            Table::HostHistory => _ = self.host_histories.insert(HostKey(row.number()?), row.decode()?),
+            Table::PlannedDrain => {
+                self.load_planned_drain(HostKey(row.number()?), row.decode()?)?
+            }
+            Table::HostHistory => {
+                _ = self.host_histories.insert(HostKey(row.number()?), row.decode()?)
+            }
             Table::HostBoot => _ = self.boots.insert(HostKey(row.number()?), row.decode()?),
             Table::PendingReboot => _ = self.reboots.insert(HostKey(row.number()?), row.decode()?),
-            Table::DepartedHost => _ = self.departed_hosts.insert(NodeKey(row.number()?), row.decode()?),
+            Table::DepartedHost => {
+                _ = self.departed_hosts.insert(NodeKey(row.number()?), row.decode()?)
+            }
             Table::HookFaults => _ = self.hook_faults.insert(HostKey(row.number()?), row.decode()?),
 
             Table::Pool => pools.records.push(Pool::new(row.decode_with_spec()?)),
@@ -233,7 +249,12 @@ impl Cluster {
             }
             Table::PoolSamples => {
                 let (pool, block) = row.two_numbers()?;
-                pools.scaling.entry(PoolKey(pool)).or_default().samples.insert(block, row.decode()?);
+                pools
+                    .scaling
+                    .entry(PoolKey(pool))
+                    .or_default()
+                    .samples
+                    .insert(block, row.decode()?);
             }
             Table::Node => {
                 let record: NodeRecord = row.decode()?;
@@ -252,7 +273,9 @@ impl Cluster {
             }
 
             Table::Task => self.tasks.load(row.decode()?),
-            Table::Array => tasks.arrays.push(rows::decode_array(value).map_err(|error| row.error(error))?),
+            Table::Array => {
+                tasks.arrays.push(rows::decode_array(value).map_err(|error| row.error(error))?)
+            }
             Table::Stretch => tasks.stretches.push(row.decode()?),
             Table::Chore => tasks.chores.push(row.decode()?),
             Table::Gang => tasks.gangs.push(row.decode()?),
@@ -305,7 +328,9 @@ impl Cluster {
             (3, []) => self.last_schedule = row.decode()?,
             (4, _) => pools.renewals.push((NodeKey(row.number()?), row.decode()?)),
             (5, []) => self.reimage_allowed = row.decode()?,
-            (6, name) => self.supplies.load_limit(name, row.decode()?).map_err(|why| row.error(why))?,
+            (6, name) => {
+                self.supplies.load_limit(name, row.decode()?).map_err(|why| row.error(why))?
+            }
             (7, _) => _ = self.shares.insert(row.name()?.to_owned(), row.decode()?),
             (8, []) => self.turn_rules = row.decode()?,
             (9, _) => _ = self.retentions.insert(AccountId(row.number()?), row.decode()?),
@@ -328,7 +353,8 @@ impl Cluster {
         }
 
         for (key, renewal) in pools.renewals {
-            let missing = || LoadError::Inconsistent(format!("node {key} is to come back and is not there"));
+            let missing =
+                || LoadError::Inconsistent(format!("node {key} is to come back and is not there"));
             self.nodes.get_mut(key).ok_or_else(missing)?.renewal = Some(renewal);
         }
         for node in self.nodes.values().map(|node| node.record.key).collect::<Vec<_>>() {
@@ -388,8 +414,9 @@ impl Cluster {
         let mut next = Some(TaskKey::default());
         while let Some(first) = next.take() {
             let tasks = self.tasks.from(first).take(TASKS_AT_ONCE);
-            let tasks: Vec<_> =
-                tasks.map(|t| (t.key, t.job, t.id.clone(), t.created, TaskIndexEntry::of(t))).collect();
+            let tasks: Vec<_> = tasks
+                .map(|t| (t.key, t.job, t.id.clone(), t.created, TaskIndexEntry::of(t)))
+                .collect();
             next = tasks.last().map(|(key, ..)| key.next());
             self.enter_some(tasks)?;
             self.tidy();
@@ -406,7 +433,8 @@ impl Cluster {
     ) -> Result<(), LoadError> {
         for of_job in tasks.chunk_by(|(_, one, ..), (_, other, ..)| one == other) {
             if let Some(job) = of_job.first().and_then(|(_, job, ..)| self.jobs.get_mut(job)) {
-                job.tasks.insert_new(of_job.iter().map(|(key, _, id, ..)| (id.clone(), *key)).collect());
+                job.tasks
+                    .insert_new(of_job.iter().map(|(key, _, id, ..)| (id.clone(), *key)).collect());
             }
         }
         for (key, job, id, created, standing) in tasks {

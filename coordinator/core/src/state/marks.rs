@@ -2,7 +2,8 @@
 
 use smallvec::SmallVec;
 
-/// A set that is drained in ascending order. Most sets have at most two items, and need no heap allocation.
+/// A set that is drained in ascending order. Most sets have at most two items, and need no heap
+/// allocation.
 #[derive(Debug)]
 pub(super) struct Marks<T> {
     /// The items in descending order.

@@ -1,8 +1,10 @@
-//! Cluster members and join tokens (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 1 and 3).
+//! Cluster members and join tokens (`docs/development/decisions/0005-a-cluster-of-coordinators.md`,
+//! 1 and 3).
 //!
-//! Every network's allow-list is built from this state, and replication follows the coordinators listed here. A single command checks the
-//! token against cluster time, admits the member and counts the use. So two callers never share a token's last use, and a caller that
-//! retries after a lost reply does not use the token twice.
+//! Every network's allow-list is built from this state, and replication follows the coordinators
+//! listed here. A single command checks the token against cluster time, admits the member and
+//! counts the use. So two callers never share a token's last use, and a caller that retries after a
+//! lost reply does not use the token twice.
 
 pub(super) mod admission;
 pub(super) mod draining;
@@ -29,11 +31,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of members, coordinators and workers together.
 pub const MEMBERS_MAX: usize = 10_000;
-/// After a restore or recovery, job numbers skip ahead by at least this amount, to a multiple of it.
+/// After a restore or recovery, job numbers skip ahead by at least this amount, to a multiple of
+/// it.
 const JOBS_SKIPPED: u32 = 100_000;
 /// Job numbers never skip past this value, because they must stay below the numbers of array tasks.
 const JOBS_SKIPPED_UP_TO: u32 = 500_000_000;
-/// Maximum number of voting coordinators. At the limit, a new coordinator can join only by replacing another.
+/// Maximum number of voting coordinators. At the limit, a new coordinator can join only by
+/// replacing another.
 pub const COORDINATORS_MAX: usize = 5;
 /// Maximum number of stored tokens, valid or not.
 pub const TOKENS_MAX: usize = 1_000;
@@ -45,7 +49,8 @@ const FORGET_MAX: usize = 16;
 /// How a replaced coordinator is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Replacing {
-    /// The replaced coordinator is removed immediately. Also the value for commands that replace no coordinator.
+    /// The replaced coordinator is removed immediately. Also the value for commands that replace no
+    /// coordinator.
     AtOnce,
     /// The replaced coordinator leaves in two steps, as [`self::leaving`] describes.
     InTwoSteps,
@@ -59,7 +64,8 @@ pub(super) struct Membership {
     pub(super) members: BTreeMap<String, MemberRecord>,
     tokens: BTreeMap<TokenId, TokenRecord>,
     pub last_member: u64,
-    /// Leaving coordinators by peer id, with the time at which each began to leave. All of them are still members.
+    /// Leaving coordinators by peer id, with the time at which each began to leave. All of them are
+    /// still members.
     pub(super) leaving: BTreeMap<String, Timestamp>,
     /// Hosts that are being drained.
     pub(super) draining: BTreeMap<HostKey, Draining>,
@@ -73,7 +79,8 @@ impl Membership {
     /// Loads one row; `rest` is the part of its key after the table byte.
     pub fn load(&mut self, rest: &[u8], value: &[u8]) -> Result<(), String> {
         fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
-            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT).map_err(|error| error.to_string())
+            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
+                .map_err(|error| error.to_string())
         }
         match rest.first() {
             Some(0) => self.settings = Some(decode(value)?),
@@ -91,7 +98,8 @@ impl Membership {
                 self.leaving.insert(peer.to_owned(), decode(value)?);
             }
             Some(7) => {
-                let host: [u8; 4] = rest[1..].try_into().map_err(|_| "no host's number".to_owned())?;
+                let host: [u8; 4] =
+                    rest[1..].try_into().map_err(|_| "no host's number".to_owned())?;
                 self.draining.insert(HostKey(u32::from_be_bytes(host)), decode(value)?);
             }
             Some(8) => {
@@ -154,7 +162,8 @@ impl Cluster {
         match &self.membership.settings {
             Some(ours) if ours.cluster_id == settings.cluster_id => Ok(Outcome::Done),
             Some(ours) => {
-                let detail = format!("this is cluster {}, not {}", ours.cluster_id, settings.cluster_id);
+                let detail =
+                    format!("this is cluster {}, not {}", ours.cluster_id, settings.cluster_id);
                 Err(refuse(Code::ClusterMismatch, detail))
             }
             None => {
@@ -198,8 +207,14 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Refuses unless the token admits this peer. Returns `true` if the admission consumes one use of the token.
-    fn judge_token(&self, step: &Step, claim: &TokenClaim, admission: &Admission) -> Result<bool, Refusal> {
+    /// Refuses unless the token admits this peer. Returns `true` if the admission consumes one use
+    /// of the token.
+    fn judge_token(
+        &self,
+        step: &Step,
+        claim: &TokenClaim,
+        admission: &Admission,
+    ) -> Result<bool, Refusal> {
         let known = self.membership.tokens.get(&claim.token);
         let token = known.filter(|token| token.secret_hash == claim.secret_hash);
         let id = claim.token;
@@ -213,34 +228,46 @@ impl Cluster {
             return Err(refuse(Code::TokenExpired, detail));
         }
         if token.role != admission.role {
-            let detail = format!("token {id} is for a {}, not for a {}", token.role, admission.role);
+            let detail =
+                format!("token {id} is for a {}, not for a {}", token.role, admission.role);
             return Err(refuse(Code::TokenRoleMismatch, detail));
         }
         let repeated = self.membership.members.get(&admission.peer).is_some_and(|member| {
-            member.token == Some(id) && member.role == admission.role && member.machine == admission.machine
+            member.token == Some(id)
+                && member.role == admission.role
+                && member.machine == admission.machine
         });
         if !repeated && token.uses_left == 0 {
-            return Err(refuse(Code::TokenUsedUp, format!("token {id} has been used as often as it may be")));
+            return Err(refuse(
+                Code::TokenUsedUp,
+                format!("token {id} has been used as often as it may be"),
+            ));
         }
         Ok(!repeated)
     }
 
-    /// Finds a coordinator by peer id, number or name (`text`) and returns its peer id. Skips the peer `except`.
+    /// Finds a coordinator by peer id, number or name (`text`) and returns its peer id. Skips the
+    /// peer `except`.
     pub fn find_coordinator(&self, text: &str, except: &str) -> Result<String, Refusal> {
         let others = || self.membership.coordinators().filter(|member| member.peer != except);
         let number = text.parse::<u64>().ok();
-        let exact =
-            others().find(|member| member.peer == text || (number.is_some() && member.member == number));
+        let exact = others()
+            .find(|member| member.peer == text || (number.is_some() && member.member == number));
         if let Some(member) = exact {
             return Ok(member.peer.clone());
         }
         let named: Vec<&MemberRecord> = others().filter(|member| member.name == text).collect();
         match named.as_slice() {
             [one] => Ok(one.peer.clone()),
-            [] => Err(refuse(Code::MemberNotFound, format!("no other coordinator is called `{text}`"))),
+            [] => Err(refuse(
+                Code::MemberNotFound,
+                format!("no other coordinator is called `{text}`"),
+            )),
             more => {
-                let detail =
-                    format!("{} coordinators are called `{text}`; name one by its peer id", more.len());
+                let detail = format!(
+                    "{} coordinators are called `{text}`; name one by its peer id",
+                    more.len()
+                );
                 Err(refuse(Code::MemberNotFound, detail))
             }
         }
@@ -261,12 +288,16 @@ impl Cluster {
         if let Some(known) = &known
             && known.role != admission.role
         {
-            let detail = format!("{} is a member as {}; remove it there first", admission.peer, known.role);
+            let detail =
+                format!("{} is a member as {}; remove it there first", admission.peer, known.role);
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
         let replaced = match &admission.replaces {
             Some(_) if admission.role != MemberRole::Coordinator => {
-                return Err(refuse(Code::MemberRoleMismatch, "only a coordinator can replace another"));
+                return Err(refuse(
+                    Code::MemberRoleMismatch,
+                    "only a coordinator can replace another",
+                ));
             }
             Some(text) => match self.find_coordinator(text, &admission.peer) {
                 Ok(peer) => Some(peer),
@@ -310,7 +341,10 @@ impl Cluster {
             self.membership.members.insert(record.peer.clone(), record);
             step.event(Event::MembersChanged);
         }
-        if uses && let Some(token) = claim.and_then(|claim| self.membership.tokens.get_mut(&claim.token)) {
+        if uses
+            && let Some(token) =
+                claim.and_then(|claim| self.membership.tokens.get_mut(&claim.token))
+        {
             token.uses_left = token.uses_left.saturating_sub(1);
             step.put(keys::token(token.id), &*token);
         }
@@ -326,9 +360,15 @@ impl Cluster {
         Ok(Outcome::MemberAdmitted { member: number })
     }
 
-    /// Makes this coordinator the only one and gives it member number `number`. Used after a recovery or restore: Raft treats the data
-    /// folder as a new member, and the old coordinators must never rejoin. Idempotent.
-    pub(super) fn found_alone(&mut self, step: &mut Step, admission: &Admission, number: u64) -> Reply {
+    /// Makes this coordinator the only one and gives it member number `number`. Used after a
+    /// recovery or restore: Raft treats the data folder as a new member, and the old coordinators
+    /// must never rejoin. Idempotent.
+    pub(super) fn found_alone(
+        &mut self,
+        step: &mut Step,
+        admission: &Admission,
+        number: u64,
+    ) -> Reply {
         let peer = &admission.peer;
         if admission.role != MemberRole::Coordinator || admission.replaces.is_some() {
             return Err(refuse(
@@ -344,7 +384,8 @@ impl Cluster {
         let keeps = known.as_ref().is_some_and(|known| known.member == Some(number));
         let last = self.membership.last_member;
         if !keeps && number <= last {
-            let detail = format!("number {number} cannot be {peer}'s: numbers up to {last} have been given");
+            let detail =
+                format!("number {number} cannot be {peer}'s: numbers up to {last} have been given");
             return Err(refuse(Code::MemberNumberGiven, detail));
         }
         if known.is_none() && self.membership.coordinators().next().is_none() {
@@ -358,10 +399,12 @@ impl Cluster {
         if self.membership.leaving.remove(peer).is_some() {
             step.delete(keys::leaving(peer));
         }
-        // Skip job numbers that the lost state may have used, so that new jobs do not overwrite files such as `slurm-20.out`.
+        // Skip job numbers that the lost state may have used, so that new jobs do not overwrite
+        // files such as `slurm-20.out`.
         if !keeps && self.meta.last_job.0 > 0 && self.version() >= super::ClusterVersion::V11 {
-            let skipped =
-                (self.meta.last_job.0 / JOBS_SKIPPED).saturating_add(2).saturating_mul(JOBS_SKIPPED);
+            let skipped = (self.meta.last_job.0 / JOBS_SKIPPED)
+                .saturating_add(2)
+                .saturating_mul(JOBS_SKIPPED);
             self.meta.last_job.0 = skipped.min(JOBS_SKIPPED_UP_TO).max(self.meta.last_job.0);
         }
         if !keeps {
@@ -393,25 +436,34 @@ impl Cluster {
         Ok(Outcome::MemberAdmitted { member: Some(number) })
     }
 
-    /// Refuses if the member or coordinator limit is reached. Coordinators that are leaving or being replaced do not count as coordinators.
+    /// Refuses if the member or coordinator limit is reached. Coordinators that are leaving or
+    /// being replaced do not count as coordinators.
     fn check_room(&self, role: MemberRole, replaces: Option<&str>) -> Result<(), Refusal> {
         if self.membership.members.len() >= MEMBERS_MAX && replaces.is_none() {
-            return Err(refuse(Code::MemberQuotaReached, format!("there are {MEMBERS_MAX} members")));
+            return Err(refuse(
+                Code::MemberQuotaReached,
+                format!("there are {MEMBERS_MAX} members"),
+            ));
         }
-        let coordinators = self.staying().filter(|member| Some(member.peer.as_str()) != replaces).count();
+        let coordinators =
+            self.staying().filter(|member| Some(member.peer.as_str()) != replaces).count();
         if role == MemberRole::Coordinator && coordinators >= COORDINATORS_MAX {
-            let detail = format!("there are {COORDINATORS_MAX} coordinators; remove or replace one");
+            let detail =
+                format!("there are {COORDINATORS_MAX} coordinators; remove or replace one");
             return Err(refuse(Code::MemberQuotaReached, detail));
         }
         Ok(())
     }
 
     pub(super) fn remove_member(&mut self, step: &mut Step, peer: &str) -> Reply {
-        let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
+        let unknown =
+            || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.membership.members.get(peer).ok_or_else(unknown)?;
         if member.role == MemberRole::Coordinator && self.membership.coordinators().count() == 1 {
-            let detail =
-                format!("`{}` is the last coordinator; the state would be gone with it", member.name);
+            let detail = format!(
+                "`{}` is the last coordinator; the state would be gone with it",
+                member.name
+            );
             return Err(refuse(Code::LastCoordinator, detail));
         }
         self.drop_member(step, peer);
@@ -424,7 +476,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a member from the allow-list, leaving its host and nodes untouched. Returns the role that it had.
+    /// Removes a member from the allow-list, leaving its host and nodes untouched. Returns the role
+    /// that it had.
     pub(super) fn forget_member(&mut self, step: &mut Step, peer: &str) -> Option<MemberRole> {
         let member = self.membership.members.remove(peer)?;
         self.distrust(step, peer);
@@ -439,7 +492,8 @@ impl Cluster {
         Some(member.role)
     }
 
-    /// Marks a removed worker's host as lost for good, so that its nodes are removed and their pools refill on other hosts.
+    /// Marks a removed worker's host as lost for good, so that its nodes are removed and their
+    /// pools refill on other hosts.
     fn drop_host(&mut self, step: &mut Step, peer: &str) {
         let Some(key) = self.peers.get(peer).copied() else { return };
         self.forget_draining(step, key);
@@ -463,7 +517,9 @@ impl Cluster {
     /// Sets a steady pool to resizing, so that it replaces a node that it lost unexpectedly.
     pub(super) fn refill_pool(&mut self, step: &mut Step, key: lote_types::model::PoolKey) {
         let Some(pool) = self.pools.get_mut(&key) else { return };
-        if pool.record.state != PoolState::Active || pool.record.allocation != AllocationState::Steady {
+        if pool.record.state != PoolState::Active
+            || pool.record.allocation != AllocationState::Steady
+        {
             return;
         }
         pool.record.allocation = AllocationState::Resizing;
@@ -482,8 +538,8 @@ impl Cluster {
         };
         if !worker.machine.is_empty() && worker.machine != machine {
             let detail = format!(
-                "the identity of `{}` ({peer}) was admitted on another machine; give this one a data folder of \
-                 its own and join it with a token",
+                "the identity of `{}` ({peer}) was admitted on another machine; give this one a \
+                 data folder of its own and join it with a token",
                 worker.name
             );
             return Err(refuse(Code::HostIdentityCopied, detail));

@@ -43,7 +43,8 @@ pub(super) fn take_difference(bytes: &mut &[u8], before: u64) -> Option<u64> {
     Some(before.wrapping_add((difference >> 1) ^ (difference & 1).wrapping_neg()))
 }
 
-/// Writes the length of `text`, then alternating runs: a count of bytes that match `before`, and the differing bytes that follow.
+/// Writes the length of `text`, then alternating runs: a count of bytes that match `before`, and
+/// the differing bytes that follow.
 pub fn put_text(out: &mut Vec<u8>, before: &[u8], text: &[u8]) {
     put_number(out, text.len() as u64);
     let difference = |at: usize| text[at] ^ before.get(at).copied().unwrap_or(0);
@@ -61,7 +62,8 @@ pub fn put_text(out: &mut Vec<u8>, before: &[u8], text: &[u8]) {
     }
 }
 
-/// Reads a text that [`put_text`] wrote. `text` must hold the previous text, and is updated in place.
+/// Reads a text that [`put_text`] wrote. `text` must hold the previous text, and is updated in
+/// place.
 pub fn take_text(bytes: &mut &[u8], text: &mut Text) -> Option<()> {
     let length = usize::try_from(take_number(bytes)?).ok();
     let length = length.filter(|length| *length <= bytes.len().saturating_mul(RUN_MAX))?;

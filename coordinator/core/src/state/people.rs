@@ -1,6 +1,8 @@
-//! Fair share between users: job ownership, each user's current and recent usage, and the order in which users are served.
+//! Fair share between users: job ownership, each user's current and recent usage, and the order in
+//! which users are served.
 //!
-//! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account itself, which counts as one more user.
+//! A `Person` is the user name of a job's owner. Jobs without an owner belong to the account
+//! itself, which counts as one more user.
 
 pub mod estimates;
 pub mod ledger;
@@ -49,7 +51,8 @@ pub(super) fn keep_owner(old: &JobSpec, patched: &mut JobSpec) {
     }
 }
 
-/// An amount of CPU and GPUs. A task that requests only slots counts as the matching fraction of its node's cores.
+/// An amount of CPU and GPUs. A task that requests only slots counts as the matching fraction of
+/// its node's cores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComputeAmount {
     pub millicores: u64,
@@ -84,9 +87,11 @@ impl ComputeAmount {
 pub struct Work {
     pub amount: ComputeAmount,
     pub memory_mib: u64,
-    /// The amount charged for fair share: like `amount`, but uses the task's share of the machine's memory, in cores, if that is larger.
+    /// The amount charged for fair share: like `amount`, but uses the task's share of the machine's
+    /// memory, in cores, if that is larger.
     pub charged: ComputeAmount,
-    /// The parts of `amount` and `memory_mib` that are [borrowed](lending), and so count against no limit.
+    /// The parts of `amount` and `memory_mib` that are [borrowed](lending), and so count against no
+    /// limit.
     borrowed: ComputeAmount,
     borrowed_mib: u64,
 }
@@ -175,9 +180,13 @@ impl Cluster {
         self.jobs.get(&job).map_or(&None, |job| &job.owner)
     }
 
-    /// Like [`Cluster::owner`], but distinguishes two users with the same name. Use this for permission checks.
+    /// Like [`Cluster::owner`], but distinguishes two users with the same name. Use this for
+    /// permission checks.
     pub fn exact_owner(&self, job: JobKey) -> Option<Owner> {
-        Some(Owner { name: self.owner(job)?.to_owned(), later_id: self.job(job)?.spec.later_owner_id })
+        Some(Owner {
+            name: self.owner(job)?.to_owned(),
+            later_id: self.job(job)?.spec.later_owner_id,
+        })
     }
 
     /// The resources that a task of `slots` slots holds, or would hold, on a node.
@@ -189,22 +198,27 @@ impl Cluster {
         self.work_of_claim(job, node, slots, claim)
     }
 
-    /// The resources that a divided task holds in total. Its memory is charged at the rate of its `primary` node.
+    /// The resources that a divided task holds in total. Its memory is charged at the rate of its
+    /// `primary` node.
     pub(super) fn work_of_parts(
         &self,
         job: &Job,
         primary: &Node,
         parts: impl Iterator<Item = Resources>,
     ) -> Work {
-        parts.fold(Work::default(), |sum, part| sum.plus(self.work_of_claim(job, primary, 1, Some(part))))
+        parts.fold(Work::default(), |sum, part| {
+            sum.plus(self.work_of_claim(job, primary, 1, Some(part)))
+        })
     }
 
     fn work_of_claim(&self, job: &Job, node: &Node, slots: u16, claim: Option<Resources>) -> Work {
         let asked = claim.or(job.request().map(|request| request.resources)).unwrap_or_default();
         let share = u64::from(slots).saturating_mul(node.millicores_per_slot.into());
         let cores = u64::from(asked.cores) * 1_000;
-        let amount =
-            ComputeAmount { millicores: if cores > 0 { cores } else { share }, gpus: asked.gpus.into() };
+        let amount = ComputeAmount {
+            millicores: if cores > 0 { cores } else { share },
+            gpus: asked.gpus.into(),
+        };
         let for_memory = claim.filter(|claim| claim.memory_mib > 0).and_then(|claim| {
             let has = self.supplies.has(node.record.host);
             claim
@@ -213,7 +227,8 @@ impl Cluster {
                 .saturating_mul(u64::from(has.cores) * 1_000)
                 .checked_div(has.memory_mib)
         });
-        let charged = ComputeAmount { millicores: amount.millicores.max(for_memory.unwrap_or(0)), ..amount };
+        let charged =
+            ComputeAmount { millicores: amount.millicores.max(for_memory.unwrap_or(0)), ..amount };
 
         let work = Work { amount, memory_mib: asked.memory_mib, charged, ..Work::default() };
         if self.borrows(job, node.record.pool) {
@@ -233,7 +248,8 @@ impl Cluster {
         Some(work.times(self.instances(task).unwrap_or(1).into()))
     }
 
-    /// Adds a task's resources to its owner's counters (`enter`), or subtracts them. Called when the task's state on a node changes.
+    /// Adds a task's resources to its owner's counters (`enter`), or subtracts them. Called when
+    /// the task's state on a node changes.
     pub(super) fn shift_work(
         &mut self,
         task: TaskKey,
@@ -263,7 +279,8 @@ impl Cluster {
                     self.people_changed.push((job.record.account, job.owner.clone()));
                 }
             }
-            recent.running = if enter { recent.running.plus(work) } else { recent.running.minus(work) };
+            recent.running =
+                if enter { recent.running.plus(work) } else { recent.running.minus(work) };
         }
         recent.sizes.shift(work, enter);
         if enter { recent.held.take(work, limits, 1) } else { recent.held.give_back(work, limits) }
@@ -275,7 +292,8 @@ impl Cluster {
         let rules = self.turn_rules;
         let Some(job) = self.jobs.get(&job) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-        // Create the entry if it is missing: a coordinator restart drops users who have no stored usage and no task on a node.
+        // Create the entry if it is missing: a coordinator restart drops users who have no stored
+        // usage and no task on a node.
         let recent = account.people.entry(job.owner.clone()).or_default();
         recent.advance(now, rules);
         recent.add(work, ms, rules);
@@ -298,7 +316,8 @@ impl Cluster {
         }
     }
 
-    /// Loads the users' recent usage. The resources that they currently hold were already recomputed from the tasks.
+    /// Loads the users' recent usage. The resources that they currently hold were already
+    /// recomputed from the tasks.
     pub(super) fn load_people(&mut self, rows: Vec<(AccountId, Person, DecayingUsage)>) {
         self.people_changed.clear();
         for recent in self.accounts.values_mut().flat_map(|account| account.people.values_mut()) {
@@ -315,7 +334,8 @@ impl Cluster {
     pub(super) fn begin_to_count(&mut self) {
         let now = self.meta.clock;
         for (key, account) in &mut self.accounts {
-            // Drop users whose tasks have all ended, to match replicas that have restarted and no longer know those users.
+            // Drop users whose tasks have all ended, to match replicas that have restarted and no
+            // longer know those users.
             account.people.retain(|_, recent| !recent.held.is_nothing());
             for (person, recent) in &mut account.people {
                 recent.begin(now);
@@ -325,16 +345,23 @@ impl Cluster {
         }
     }
 
-    /// Recomputes from the task records the resources that each user holds and has running, to verify the counters.
-    pub(super) fn held_by_records(&self) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
-        let mut people: BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> = BTreeMap::new();
+    /// Recomputes from the task records the resources that each user holds and has running, to
+    /// verify the counters.
+    pub(super) fn held_by_records(
+        &self,
+    ) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
+        let mut people: BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> =
+            BTreeMap::new();
         let held = self.nodes.values().flat_map(|node| node.held.iter());
         for task in held.filter_map(|task| self.tasks.get(task)) {
             let standing = TaskIndexEntry::of(task);
-            let (Some((node, hold)), Some(job)) = (standing.held, self.jobs.get(&task.job)) else { continue };
+            let (Some((node, hold)), Some(job)) = (standing.held, self.jobs.get(&task.job)) else {
+                continue;
+            };
             let Some(work) = self.work_of(task.key, job, node, standing.slots) else { continue };
             let limits = job.limits();
-            let (held, running, sizes) = people.entry((task.account, job.owner.clone())).or_default();
+            let (held, running, sizes) =
+                people.entry((task.account, job.owner.clone())).or_default();
             held.take(work, limits, 1);
             sizes.shift(work, true);
             if hold == Hold::Running {
@@ -345,7 +372,9 @@ impl Cluster {
     }
 
     /// Reads from the counters the resources that each user holds and has running.
-    pub(super) fn held_by_people(&self) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
+    pub(super) fn held_by_people(
+        &self,
+    ) -> BTreeMap<(AccountId, Person), (HeldResources, Work, TaskSizes)> {
         let people = self.accounts.iter().flat_map(|(key, account)| {
             account.people.iter().map(move |(person, recent)| ((*key, person.clone()), recent))
         });

@@ -1,4 +1,5 @@
-//! The planner's view of the state: the pools whose tasks reserve machine resources, their nodes, and their waiting tasks.
+//! The planner's view of the state: the pools whose tasks reserve machine resources, their nodes,
+//! and their waiting tasks.
 
 use super::cluster::Cluster;
 use super::index::{Job, Needs, Node};
@@ -48,10 +49,11 @@ pub struct WaitingTask<'a> {
     pub yields_to_later_jobs: bool,
     /// Set if the task may be divided among machines.
     pub ranks: Option<Ranks>,
-    /// Whether this task is representative of jobs with the same requirements (shape). If it does not fit, neither does any such job that
-    /// needs as many slots and machines.
+    /// Whether this task is representative of jobs with the same requirements (shape). If it does
+    /// not fit, neither does any such job that needs as many slots and machines.
     pub is_typical: bool,
-    /// Whether the task ran out of memory before, and asks for more than the other tasks of its job.
+    /// Whether the task ran out of memory before, and asks for more than the other tasks of its
+    /// job.
     pub has_grown: bool,
     job: &'a Job,
 }
@@ -69,10 +71,12 @@ impl WaitingTask<'_> {
         self.size.map(|size| size.on(&node.has, node.record.slots)).unwrap_or_default()
     }
 
-    /// The resources that must be free for the task to start beside `free_gpus` unused GPUs: its claim, and the cores kept for these GPUs.
+    /// The resources that must be free for the task to start beside `free_gpus` unused GPUs: its
+    /// claim, and the cores kept for these GPUs.
     pub fn needs_free(&self, node: &PlannedNode, free_gpus: u32) -> Resources {
         let mut needs = self.claim(node);
-        needs.cores = needs.cores.saturating_add(self.leaves_per_gpu(&needs).saturating_mul(free_gpus));
+        needs.cores =
+            needs.cores.saturating_add(self.leaves_per_gpu(&needs).saturating_mul(free_gpus));
         needs
     }
 
@@ -101,14 +105,18 @@ impl WaitingTask<'_> {
 }
 
 impl Cluster {
-    /// The pools with waiting tasks that claim machine resources. In a per-machine pool every task claims resources; in other pools only
-    /// tasks with a resource request do.
+    /// The pools with waiting tasks that claim machine resources. In a per-machine pool every task
+    /// claims resources; in other pools only tasks with a resource request do.
     pub fn planned_pools(&self) -> impl Iterator<Item = ReadyPool<'_>> {
         self.accounts.keys().flat_map(|account| self.planned_pools_of(*account))
     }
 
-    pub(super) fn planned_pools_of(&self, account: AccountId) -> impl Iterator<Item = ReadyPool<'_>> {
-        let names = self.accounts.get(&account).into_iter().flat_map(|account| account.queues.keys());
+    pub(super) fn planned_pools_of(
+        &self,
+        account: AccountId,
+    ) -> impl Iterator<Item = ReadyPool<'_>> {
+        let names =
+            self.accounts.get(&account).into_iter().flat_map(|account| account.queues.keys());
         let pools = names.filter_map(move |name| self.pool_by_id(account, name));
         pools.map(|pool| ReadyPool { cluster: self, pool }).filter(ReadyPool::is_planned)
     }
@@ -119,7 +127,8 @@ impl TaskRecord {
         self.constraints.max_wall_clock.as_limit_ms()
     }
 
-    /// Whether the node has been asked to end the task's processes. Meaningful only while the task holds resources.
+    /// Whether the node has been asked to end the task's processes. Meaningful only while the task
+    /// holds resources.
     pub fn is_leaving_node(&self) -> bool {
         self.ending.is_some()
             || matches!(
@@ -128,10 +137,12 @@ impl TaskRecord {
             )
     }
 
-    /// When the current attempt started, which is when its time limit began; `None` if it has not started.
+    /// When the current attempt started, which is when its time limit began; `None` if it has not
+    /// started.
     pub fn running_since(&self) -> Option<Timestamp> {
-        self.started
-            .filter(|_| matches!(self.place, TaskPlace::Running { .. } | TaskPlace::Coordinating { .. }))
+        self.started.filter(|_| {
+            matches!(self.place, TaskPlace::Running { .. } | TaskPlace::Coordinating { .. })
+        })
     }
 }
 
@@ -154,8 +165,10 @@ impl<'a> ReadyPool<'a> {
     /// The nodes that take tasks now.
     pub fn planned_nodes(&self) -> impl Iterator<Item = PlannedNode<'a>> + use<'a> {
         let cluster = self.cluster;
-        let nodes =
-            self.nodes().filter_map(|key| cluster.nodes.get(key)).filter(|node| cluster.accepts(node));
+        let nodes = self
+            .nodes()
+            .filter_map(|key| cluster.nodes.get(key))
+            .filter(|node| cluster.accepts(node));
         nodes.map(|node| cluster.planned_node(node))
     }
 
@@ -183,15 +196,19 @@ impl<'a> ReadyPool<'a> {
     /// The resources that the task would count against its owner, with `node` as its first node.
     pub fn task_work(&self, task: &WaitingTask, node: NodeKey) -> Work {
         let Some(node) = self.cluster.nodes.get(node) else { return Work::default() };
-        self.cluster.work_on(task.job, node, task.needs.slots(node.record.slots)).times(task.machines.into())
+        self.cluster
+            .work_on(task.job, node, task.needs.slots(node.record.slots))
+            .times(task.machines.into())
     }
 
     /// Whether the per-user limits let an owner who holds `held` start the task on this node.
     pub fn allows_task(&self, task: &WaitingTask, node: NodeKey, held: &HeldResources) -> bool {
-        !self.has_shares() || self.cluster.share_beyond(task.job, self.task_work(task, node), held).is_none()
+        !self.has_shares()
+            || self.cluster.share_beyond(task.job, self.task_work(task, node), held).is_none()
     }
 
-    /// The number of the task's ranks that the node could run, if it has room for the parts that `fits` accepts.
+    /// The number of the task's ranks that the node could run, if it has room for the parts that
+    /// `fits` accepts.
     pub fn room_for_ranks<'t>(
         &self,
         task: &WaitingTask<'t>,
@@ -213,16 +230,22 @@ impl<'a> ReadyPool<'a> {
         free: fn(&PlannedNode) -> Resources,
     ) -> impl Iterator<Item = (NodeKey, u32)> {
         self.planned_nodes().map(move |node| {
-            (node.record.key, self.room_for_ranks(task, &node, |part| part.fits_in(&node, &free(&node))))
+            (
+                node.record.key,
+                self.room_for_ranks(task, &node, |part| part.fits_in(&node, &free(&node))),
+            )
         })
     }
 
-    /// The resources that the task would count against its owner with these numbers of ranks on these nodes.
+    /// The resources that the task would count against its owner with these numbers of ranks on
+    /// these nodes.
     pub fn parts_work(&self, task: &WaitingTask, parts: &[(NodeKey, u32)]) -> Work {
         let Some(first) = parts.first().and_then(|(node, _)| self.cluster.nodes.get(*node)) else {
             return Work::default();
         };
-        let Some((ranks, demand)) = task.ranks.zip(task.job.request()) else { return Work::default() };
+        let Some((ranks, demand)) = task.ranks.zip(task.job.request()) else {
+            return Work::default();
+        };
         let parts = parts.iter().map(|(_, count)| ranks.part(&demand.resources, *count));
         self.cluster.work_of_parts(task.job, first, parts)
     }
@@ -240,28 +263,37 @@ impl<'a> ReadyPool<'a> {
             })
         };
 
-        let parts =
-            divide(|node| node.has, true).and_then(|_| divide(|node| node.has.minus(&node.taken), false));
-        Some(match parts.map(|parts| self.cluster.owner_exceeds(task.job, self.parts_work(&task, &parts))) {
-            Ok(Some(share)) => self.cluster.explain_share(task.job, share, true),
-            Ok(None) => WaitReason::InLine,
-            Err(reason) => reason,
-        })
+        let parts = divide(|node| node.has, true)
+            .and_then(|_| divide(|node| node.has.minus(&node.taken), false));
+        Some(
+            match parts
+                .map(|parts| self.cluster.owner_exceeds(task.job, self.parts_work(&task, &parts)))
+            {
+                Ok(Some(share)) => self.cluster.explain_share(task.job, share, true),
+                Ok(None) => WaitReason::InLine,
+                Err(reason) => reason,
+            },
+        )
     }
 
     /// The job's first ready task of each kind.
     pub fn first_tasks(&self, job: JobKey) -> impl Iterator<Item = WaitingTask<'a>> {
         let firsts = self.tasks(job).filter_map(|(_, tasks)| tasks.first());
-        let firsts = firsts.chain(self.manager(job).map(|(task, _)| task)).chain(self.gangs(job).next());
+        let firsts =
+            firsts.chain(self.manager(job).map(|(task, _)| task)).chain(self.gangs(job).next());
         firsts.filter_map(|task| self.waiting_task(task))
     }
 
-    /// Returns a node on which the task could run if nothing else ran; `None` if the pool's machines or the limits never allow the task.
+    /// Returns a node on which the task could run if nothing else ran; `None` if the pool's
+    /// machines or the limits never allow the task.
     pub(super) fn possible_node(&self, task: &WaitingTask) -> Option<NodeKey> {
         if let Some(ranks) = task.ranks {
             let parts = ranks.divide(self.rooms(task, |node| node.has))?;
-            let is_allowed =
-                self.allows_share(task.record.job, self.parts_work(task, &parts), &HeldResources::default());
+            let is_allowed = self.allows_share(
+                task.record.job,
+                self.parts_work(task, &parts),
+                &HeldResources::default(),
+            );
             return is_allowed.then_some(parts.first()?.0);
         }
 

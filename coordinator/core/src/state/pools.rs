@@ -1,4 +1,5 @@
-//! Pool operations: add, patch, resize, stop a resize, delete, and detect the end of a resize (`pools-and-nodes.md` §4–§6).
+//! Pool operations: add, patch, resize, stop a resize, delete, and detect the end of a resize
+//! (`pools-and-nodes.md` §4–§6).
 
 pub mod autoscale;
 pub(super) mod claims;
@@ -23,8 +24,8 @@ use super::step::Step;
 use super::version::ClusterVersion;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, IfCutOff, NodeKey, Others, PoolId, PoolKey, PoolState,
-    ResizeError, Span,
+    AccountId, AllocationState, DeallocationOption, IfCutOff, NodeKey, Others, PoolId, PoolKey,
+    PoolState, ResizeError, Span,
 };
 use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
@@ -39,13 +40,21 @@ impl Cluster {
     }
 
     /// Creates a pool in the account `owner`.
-    pub(super) fn insert_pool(&mut self, step: &mut Step, owner: AccountId, mut spec: PoolSpec) -> Reply {
+    pub(super) fn insert_pool(
+        &mut self,
+        step: &mut Step,
+        owner: AccountId,
+        mut spec: PoolSpec,
+    ) -> Reply {
         self.check_packages(owner, &spec.packages)?;
         let account = self.account_mut(owner)?;
         if let Some(existing) = account.pools.get(&spec.id).copied() {
-            let deleting =
-                self.pools.get(&existing).is_some_and(|pool| pool.record.state == PoolState::Deleting);
-            let code = if deleting { RefusalCode::PoolBeingDeleted } else { RefusalCode::PoolExists };
+            let deleting = self
+                .pools
+                .get(&existing)
+                .is_some_and(|pool| pool.record.state == PoolState::Deleting);
+            let code =
+                if deleting { RefusalCode::PoolBeingDeleted } else { RefusalCode::PoolExists };
             return Err(code.into());
         }
         if account.pools.len() >= POOLS_MAX {
@@ -91,15 +100,17 @@ impl Cluster {
     pub(super) fn enter_pool(&mut self, pool: Pool) -> Result<(), LoadError> {
         let record = &pool.record;
         let account = self.accounts.get_mut(&record.account);
-        let account =
-            account.ok_or_else(|| LoadError::Inconsistent(format!("pool {} has no account", record.key)))?;
+        let account = account.ok_or_else(|| {
+            LoadError::Inconsistent(format!("pool {} has no account", record.key))
+        })?;
         account.pools.insert(record.id.clone(), record.key);
         account.pools_in_order.insert(record.key);
         self.pools.insert(record.key, pool);
         Ok(())
     }
 
-    /// Looks up a pool in the command's account for an update. Refuses if the pool is being deleted or the precondition fails.
+    /// Looks up a pool in the command's account for an update. Refuses if the pool is being deleted
+    /// or the precondition fails.
     pub(super) fn pool_to_change(
         &mut self,
         step: &Step,
@@ -123,7 +134,10 @@ impl Cluster {
         condition: &Condition,
         patch: &PoolPatch,
     ) -> Reply {
-        patch.packages.iter().try_for_each(|packages| self.check_packages(step.account, packages))?;
+        patch
+            .packages
+            .iter()
+            .try_for_each(|packages| self.check_packages(step.account, packages))?;
         let version = self.peek_version(step);
         let knows_images = self.version() >= ClusterVersion::V9;
         let pool = self.pool_to_change(step, id, condition)?;
@@ -173,7 +187,8 @@ impl Cluster {
         let pool = self.pool_to_change(step, id, condition)?;
         if pool.record.spec.follows_machines {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                "the pool has a node on each machine; `lote host drain` takes tasks from one of them",
+                "the pool has a node on each machine; `lote host drain` takes tasks from one of \
+                 them",
             ));
         }
         let record = &mut pool.record;
@@ -190,7 +205,8 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
-    /// Removes nodes and lowers the target node counts to match, so that the nodes are not replaced (`pools-and-nodes.md` §6).
+    /// Removes nodes and lowers the target node counts to match, so that the nodes are not replaced
+    /// (`pools-and-nodes.md` §6).
     pub(super) fn remove_nodes(
         &mut self,
         step: &mut Step,
@@ -202,10 +218,12 @@ impl Cluster {
     ) -> Reply {
         let key = self.pool_to_change(step, id, condition)?.record.key;
         let find = |id: &String| {
-            let node = self.node_by_id(key, id).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+            let node =
+                self.node_by_id(key, id).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
             Ok((node.key, node.dedicated))
         };
-        let leaving = nodes.iter().map(find).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
+        let leaving =
+            nodes.iter().map(find).collect::<Result<BTreeMap<NodeKey, bool>, Refusal>>()?;
         let of = |kind| leaving.values().filter(|dedicated| **dedicated == kind).count() as u32;
         let targets = self.pools.get(&key).map(|pool| {
             let dedicated = pool.record.spec.target_dedicated;
@@ -221,7 +239,12 @@ impl Cluster {
         Ok(reply)
     }
 
-    pub(super) fn stop_resize(&mut self, step: &mut Step, id: &PoolId, condition: &Condition) -> Reply {
+    pub(super) fn stop_resize(
+        &mut self,
+        step: &mut Step,
+        id: &PoolId,
+        condition: &Condition,
+    ) -> Reply {
         let version = self.peek_version(step);
         let record = &mut self.pool_to_change(step, id, condition)?.record;
         match record.allocation {
@@ -240,7 +263,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn delete_pool(&mut self, step: &mut Step, id: &PoolId, condition: &Condition) -> Reply {
+    pub(super) fn delete_pool(
+        &mut self,
+        step: &mut Step,
+        id: &PoolId,
+        condition: &Condition,
+    ) -> Reply {
         let key = self.pool_to_change(step, id, condition)?.record.key;
         Ok(Outcome::Record(self.empty_pool(step, key)))
     }
@@ -267,8 +295,14 @@ impl Cluster {
         version
     }
 
-    /// Ends the resize in progress when the allocator reports its end. No-op while nodes are still leaving.
-    pub(super) fn settled_pool(&mut self, step: &mut Step, key: PoolKey, errors: &[ResizeError]) -> Reply {
+    /// Ends the resize in progress when the allocator reports its end. No-op while nodes are still
+    /// leaving.
+    pub(super) fn settled_pool(
+        &mut self,
+        step: &mut Step,
+        key: PoolKey,
+        errors: &[ResizeError],
+    ) -> Reply {
         let pool = self.pools.get(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         let settles = pool.record.state == PoolState::Active
             && pool.record.allocation != AllocationState::Steady
@@ -289,7 +323,8 @@ impl Cluster {
         step.event(Event::PoolChanged(key));
     }
 
-    /// Ends a resize that has reached its targets, and removes a deleted pool that has no nodes left.
+    /// Ends a resize that has reached its targets, and removes a deleted pool that has no nodes
+    /// left.
     pub(super) fn settle_pool(&mut self, step: &mut Step, key: PoolKey) {
         let Some(pool) = self.pools.get(&key) else { return };
         if pool.record.state == PoolState::Deleting {
@@ -329,19 +364,28 @@ impl Cluster {
         Some(key)
     }
 
-    /// Returns the next version without allocating it, so a refused command uses none. To allocate it, store its etag in `meta.last_etag`.
+    /// Returns the next version without allocating it, so a refused command uses none. To allocate
+    /// it, store its etag in `meta.last_etag`.
     pub(super) fn peek_version(&self, step: &Step) -> super::reply::Version {
         super::reply::Version { etag: self.meta.last_etag + 1, modified: step.now }
     }
 }
 
-/// Pool properties that have no effect, and so may change even while the pool has nodes (`pools-and-nodes.md` §4.2).
+/// Pool properties that have no effect, and so may change even while the pool has nodes
+/// (`pools-and-nodes.md` §4.2).
 const FREE: [&str; 2] = ["targetNodeCommunicationMode", "resourceTags"];
 
 /// Whether `patch` may be applied while the pool has nodes.
 fn is_allowed_with_nodes(spec: &PoolSpec, patch: &PoolPatch) -> bool {
-    let rest = PoolPatch { start_task: None, metadata: None, packages: None, others: None, ..patch.clone() };
-    rest == PoolPatch::default() && patch.others.as_ref().is_none_or(|others| is_free(&spec.others, others))
+    let rest = PoolPatch {
+        start_task: None,
+        metadata: None,
+        packages: None,
+        others: None,
+        ..patch.clone()
+    };
+    rest == PoolPatch::default()
+        && patch.others.as_ref().is_none_or(|others| is_free(&spec.others, others))
 }
 
 /// Whether all property changes in `change` are allowed while the pool has nodes.

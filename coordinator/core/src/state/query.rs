@@ -1,22 +1,24 @@
-//! Read-only queries of the state, used for API replies and by the I/O code around the state machine to decide what to do next.
+//! Read-only queries of the state, used for API replies and by the I/O code around the state
+//! machine to decide what to do next.
 //!
-//! Iterators take a position to continue after, and their cost is proportional to the items yielded, so any page of a list is cheap. No
-//! query changes the state.
+//! Iterators take a position to continue after, and their cost is proportional to the items
+//! yielded, so any page of a list is cheap. No query changes the state.
 
 use super::cluster::{Cluster, DepartedNode};
 use super::command::CursorKey;
 use super::index::{Deadline, Job, Needs, NodeCounts, NodeLoad, OfferedTasks};
 use super::jobs::dependencies::Dependency;
 use super::records::{
-    AccountRecord, HostRecord, HostState, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, TaskPlace,
-    TaskRecord,
+    AccountRecord, HostRecord, HostState, JobRecord, NodeRecord, PoolRecord, ScheduleRecord,
+    TaskPlace, TaskRecord,
 };
 use super::runs::chores::PreparationStatus;
 use super::tasks::task_set::TaskSet;
 pub use super::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState, PoolId,
-    PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskId, TaskKey, TaskTies, Timestamp,
+    AccountId, AllocationState, HostKey, JobId, JobKey, JobState, NodeError, NodeKey, NodeState,
+    PoolId, PoolKey, PoolState, ScheduleId, ScheduleKey, SchedulingState, TaskId, TaskKey,
+    TaskTies, Timestamp,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -45,7 +47,8 @@ impl Cluster {
     }
 
     pub fn account_by_name(&self, name: &str) -> Option<(AccountId, &AccountRecord)> {
-        let (id, account) = self.accounts.iter().find(|(_, account)| account.record.name == name)?;
+        let (id, account) =
+            self.accounts.iter().find(|(_, account)| account.record.name == name)?;
         Some((*id, &account.record))
     }
 
@@ -68,7 +71,10 @@ impl Cluster {
         account: AccountId,
         position: Option<PoolKey>,
     ) -> impl Iterator<Item = &PoolRecord> + use<'_> {
-        let order = self.accounts.get(&account).map(|account| account.pools_in_order.range(after(position)));
+        let order = self
+            .accounts
+            .get(&account)
+            .map(|account| account.pools_in_order.range(after(position)));
         order.into_iter().flatten().filter_map(|key| self.pool(*key))
     }
 
@@ -82,14 +88,17 @@ impl Cluster {
         self.pools.get(&pool).map(|pool| pool.counts).unwrap_or_default()
     }
 
-    /// The number of a pool's dedicated or low-priority nodes that are leaving, whatever state they show.
+    /// The number of a pool's dedicated or low-priority nodes that are leaving, whatever state they
+    /// show.
     pub fn nodes_leaving(&self, pool: PoolKey, dedicated: bool) -> u32 {
         self.pools.get(&pool).map_or(0, |pool| pool.leaving(dedicated))
     }
 
     /// The number of a pool's nodes that have scheduling disabled.
     pub fn nodes_disabled(&self, pool: PoolKey) -> usize {
-        self.nodes_of(pool, None).filter(|node| node.scheduling == SchedulingState::Disabled).count()
+        self.nodes_of(pool, None)
+            .filter(|node| node.scheduling == SchedulingState::Disabled)
+            .count()
     }
 
     /// The number of a pool's nodes that are unusable or whose start task failed.
@@ -101,8 +110,10 @@ impl Cluster {
 
     /// The time since which a responsive host has had too little disk space to take tasks.
     pub fn full_since(&self, host: &HostRecord) -> Option<Timestamp> {
-        let is_full = |node: &&NodeRecord| node.errors.iter().any(|error| error.code == NodeError::DISK_FULL);
-        let since = self.nodes_on_host(host.key).filter(is_full).map(|node| node.state_changed).min();
+        let is_full =
+            |node: &&NodeRecord| node.errors.iter().any(|error| error.code == NodeError::DISK_FULL);
+        let since =
+            self.nodes_on_host(host.key).filter(is_full).map(|node| node.state_changed).min();
         since.filter(|_| host.state == HostState::Joined)
     }
 
@@ -114,7 +125,8 @@ impl Cluster {
         self.node(*self.pools.get(&pool)?.by_name.get(id)?)
     }
 
-    /// Lists a pool's nodes by allocation time, then id. `position` is the time and id of the previous page's last node.
+    /// Lists a pool's nodes by allocation time, then id. `position` is the time and id of the
+    /// previous page's last node.
     pub fn nodes_of(
         &self,
         pool: PoolKey,
@@ -146,7 +158,8 @@ impl Cluster {
     /// Whether a job manager task is assigned to the node.
     pub fn has_manager(&self, key: NodeKey) -> bool {
         let held = self.nodes.get(key).into_iter().flat_map(|node| node.held.iter());
-        let mut jobs = held.filter_map(|task| Some((task, self.jobs.get(&self.tasks.get(task)?.job)?)));
+        let mut jobs =
+            held.filter_map(|task| Some((task, self.jobs.get(&self.tasks.get(task)?.job)?)));
         jobs.any(|(task, job)| job.manager.is_some_and(|manager| manager.task == task))
     }
 
@@ -173,7 +186,8 @@ impl Cluster {
         self.hosts.values().map(|host| &host.record)
     }
 
-    /// Whether a host still belongs to the cluster: it is a member, or it was removed but still has nodes.
+    /// Whether a host still belongs to the cluster: it is a member, or it was removed but still has
+    /// nodes.
     pub fn is_present(&self, host: &HostRecord) -> bool {
         self.member(&host.peer).is_some() || self.nodes_on_host(host.key).next().is_some()
     }
@@ -206,8 +220,10 @@ impl Cluster {
         account: AccountId,
         position: Option<&'a JobId>,
     ) -> impl Iterator<Item = &'a JobRecord> {
-        let order =
-            self.accounts.get(&account).map(|account| account.jobs.range::<JobId, _>(after(position)));
+        let order = self
+            .accounts
+            .get(&account)
+            .map(|account| account.jobs.range::<JobId, _>(after(position)));
         order.into_iter().flatten().filter_map(|(_, key)| self.job(*key))
     }
 
@@ -216,7 +232,8 @@ impl Cluster {
         self.accounts.get(&account).map_or(0, |account| account.jobs.len())
     }
 
-    /// Lists an account's completed jobs if `are_over`, otherwise its unfinished jobs. Newest first, starting below key `before`.
+    /// Lists an account's completed jobs if `are_over`, otherwise its unfinished jobs. Newest
+    /// first, starting below key `before`.
     pub fn newest_jobs(
         &self,
         account: AccountId,
@@ -224,8 +241,11 @@ impl Cluster {
         before: Option<JobKey>,
     ) -> impl Iterator<Item = &JobRecord> {
         let until = (Bound::Unbounded, before.map_or(Bound::Unbounded, Bound::Excluded));
-        let jobs = self.accounts.get(&account).map(|account| &account.jobs_by_end[usize::from(are_over)]);
-        jobs.into_iter().flat_map(move |jobs| jobs.range(until).rev()).filter_map(|key| self.job(*key))
+        let jobs =
+            self.accounts.get(&account).map(|account| &account.jobs_by_end[usize::from(are_over)]);
+        jobs.into_iter()
+            .flat_map(move |jobs| jobs.range(until).rev())
+            .filter_map(|key| self.job(*key))
     }
 
     /// Jobs of all accounts that are not completed.
@@ -271,7 +291,8 @@ impl Cluster {
         schedule: ScheduleKey,
         position: Option<JobKey>,
     ) -> impl Iterator<Item = &JobRecord> + use<'_> {
-        let order = self.schedules.get(&schedule).map(|schedule| schedule.jobs.range(after(position)));
+        let order =
+            self.schedules.get(&schedule).map(|schedule| schedule.jobs.range(after(position)));
         order.into_iter().flatten().filter_map(|key| self.job(*key))
     }
 
@@ -294,11 +315,16 @@ impl Cluster {
         order.into_iter().flatten().filter_map(|(_, key)| self.task(key))
     }
 
-    /// Lists a job's unfinished tasks in id order. Returns `None` if the cluster has so many unfinished tasks that listing all tasks of the
-    /// job is faster.
-    pub fn open_tasks_of(&self, job: JobKey, position: Option<&TaskId>) -> Option<Vec<&TaskRecord>> {
+    /// Lists a job's unfinished tasks in id order. Returns `None` if the cluster has so many
+    /// unfinished tasks that listing all tasks of the job is faster.
+    pub fn open_tasks_of(
+        &self,
+        job: JobKey,
+        position: Option<&TaskId>,
+    ) -> Option<Vec<&TaskRecord>> {
         let open = self.tasks.open(OPEN_TASKS_MAX)?.filter(|task| task.job == job);
-        let mut open: Vec<_> = open.filter(|task| position.is_none_or(|last| task.id > *last)).collect();
+        let mut open: Vec<_> =
+            open.filter(|task| position.is_none_or(|last| task.id > *last)).collect();
         open.sort_unstable_by(|one, other| one.id.cmp(&other.id));
         Some(open)
     }
@@ -326,12 +352,18 @@ impl Cluster {
         before: Option<(Timestamp, TaskKey)>,
     ) -> impl Iterator<Item = &TaskRecord> {
         let until = before.map_or(Bound::Unbounded, Bound::Excluded);
-        let failed = self.jobs.get(&job).map(|job| job.failed.range((Bound::Unbounded, until)).rev());
+        let failed =
+            self.jobs.get(&job).map(|job| job.failed.range((Bound::Unbounded, until)).rev());
         failed.into_iter().flatten().filter_map(|(_, task)| self.task(*task))
     }
 
-    /// A job's ready tasks, sorted by required slots and then by creation order, starting after `after` (slots, task).
-    pub fn tasks_ready(&self, job: JobKey, after: (u16, TaskKey)) -> impl Iterator<Item = &TaskRecord> {
+    /// A job's ready tasks, sorted by required slots and then by creation order, starting after
+    /// `after` (slots, task).
+    pub fn tasks_ready(
+        &self,
+        job: JobKey,
+        after: (u16, TaskKey),
+    ) -> impl Iterator<Item = &TaskRecord> {
         let ready = self.jobs.get(&job).map(|job| job.ready.range(after.0..));
         let ready = ready.into_iter().flatten().flat_map(move |(slots, tasks)| {
             tasks.after(if *slots == after.0 { after.1 } else { TaskKey::default() })
@@ -354,7 +386,8 @@ impl Cluster {
         self.tasks.has_many_open()
     }
 
-    /// Compresses again the ended tasks that queries have decompressed. The replicated state does not change.
+    /// Compresses again the ended tasks that queries have decompressed. The replicated state does
+    /// not change.
     pub fn tidy(&mut self) {
         self.tasks.tidy(self.meta.last_task);
     }
@@ -374,10 +407,13 @@ impl Cluster {
         let task = self.tasks.get(key)?;
         let job = self.jobs.get(&task.job)?;
         match task.place {
-            TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } | TaskPlace::Completed { .. } => {
+            TaskPlace::Coordinating { .. }
+            | TaskPlace::Running { .. }
+            | TaskPlace::Completed { .. } => {
                 return None;
             }
-            TaskPlace::Assigned { node, .. } | TaskPlace::Preparing { node, launched: true, .. } => {
+            TaskPlace::Assigned { node, .. }
+            | TaskPlace::Preparing { node, launched: true, .. } => {
                 return Some(WaitReason::Assigned { node });
             }
             TaskPlace::Preparing { node, .. } => return Some(WaitReason::Preparing { node }),
@@ -411,9 +447,10 @@ impl Cluster {
         }
         let why = self.explain_place(job, task);
         Some(match (self.instances(key), &why) {
-            (Some(needs), WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching | WaitReason::InLine) => {
-                self.explain_gang(job, needs)
-            }
+            (
+                Some(needs),
+                WaitReason::NoFreeSlots { .. } | WaitReason::Dispatching | WaitReason::InLine,
+            ) => self.explain_gang(job, needs),
             _ => why,
         })
     }
@@ -450,7 +487,9 @@ impl Cluster {
         let mut has_type = false;
         let mut is_prepared = false;
         let mut is_allowed = false;
-        for node in pool.nodes.iter().filter_map(|key| self.nodes.get(key)).filter(|n| self.accepts(n)) {
+        for node in
+            pool.nodes.iter().filter_map(|key| self.nodes.get(key)).filter(|n| self.accepts(n))
+        {
             accepting += 1;
             largest = largest.max(Some(node.record.slots));
             free = free.max(u32::from(node.record.slots).saturating_sub(node.load.slots()));
@@ -464,8 +503,11 @@ impl Cluster {
                 return WaitReason::PoolDeleting;
             }
             let resizing = pool.record.allocation == AllocationState::Resizing;
-            let target =
-                pool.record.spec.target_dedicated.saturating_add(pool.record.spec.target_low_priority);
+            let target = pool
+                .record
+                .spec
+                .target_dedicated
+                .saturating_add(pool.record.spec.target_low_priority);
             return WaitReason::NoReadyNode {
                 nodes: u32::try_from(pool.nodes.len()).unwrap_or(u32::MAX),
                 disabled: u32::try_from(self.nodes_disabled(pool.record.key)).unwrap_or(u32::MAX),
@@ -488,7 +530,9 @@ impl Cluster {
                 false => WaitReason::NoChosenHost,
             };
         }
-        if let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type) {
+        if let Some(wanted) =
+            job.request().and_then(|demand| demand.gpu_type.clone()).filter(|_| !has_type)
+        {
             return WaitReason::NoGpuType { wanted };
         }
         if !is_prepared {
@@ -500,18 +544,23 @@ impl Cluster {
         }
         let usable = || {
             let nodes = pool.nodes.iter().filter_map(|key| self.nodes.get(*key));
-            nodes.filter(|node| self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred)
+            nodes.filter(|node| {
+                self.accepts(node) && self.readiness(job, node) != PreparationStatus::Barred
+            })
         };
         let of_machines = pool.record.spec.follows_machines;
         let nodes = self.instances(task.key).unwrap_or(1);
-        // Check machine resources too: per-machine pools are not limited by slots, and nodes of other pools may share a machine.
+        // Check machine resources too: per-machine pools are not limited by slots, and nodes of
+        // other pools may share a machine.
         let lack = self.explain_lack(job, task, if of_machines { nodes } else { 1 }, usable());
-        if let Some(share) = usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
+        if let Some(share) =
+            usable().next().and_then(|node| self.owner_lacks_share(job, node, needs, nodes))
         {
             return self.explain_share(job, share, lack.is_none());
         }
         if matches!(lack, Some(WaitReason::MachineBusy { .. } | WaitReason::MachineTooSmall { .. }))
-            && let Some(reason) = (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
+            && let Some(reason) =
+                (ReadyPool { cluster: self, pool: &pool.record }).explain_ranks(task.key)
         {
             return reason;
         }
@@ -528,7 +577,8 @@ impl Cluster {
 
 /// Pending work and deadlines.
 impl Cluster {
-    /// The unfinished operations that span several log entries (cursors). Each needs a `Continue` command.
+    /// The unfinished operations that span several log entries (cursors). Each needs a `Continue`
+    /// command.
     pub fn cursors(&self) -> impl Iterator<Item = CursorKey> {
         self.cursors.keys().copied()
     }
@@ -556,7 +606,8 @@ pub struct ReadyJob {
     pub priority: i16,
     /// The slots that the job's assigned and running tasks use.
     pub used_slots: u64,
-    /// Value of the cluster-wide assignment counter when the job last got a task assigned; smaller means longer ago.
+    /// Value of the cluster-wide assignment counter when the job last got a task assigned; smaller
+    /// means longer ago.
     pub turn: u64,
 }
 
@@ -577,7 +628,8 @@ impl<'a> ReadyPool<'a> {
         self.queue().is_none()
     }
 
-    /// Ready jobs grouped by owner. Each owner's jobs are sorted by priority, then fewest slots in use, then least recently served.
+    /// Ready jobs grouped by owner. Each owner's jobs are sorted by priority, then fewest slots in
+    /// use, then least recently served.
     pub fn jobs_by_use(&self) -> impl Iterator<Item = ReadyJob> + use<'a> {
         self.people().flat_map(|(_, jobs)| jobs)
     }
@@ -602,7 +654,8 @@ impl<'a> ReadyPool<'a> {
         ready.into_iter().flatten().map(|(slots, tasks)| (*slots, tasks))
     }
 
-    /// A job's multi-node tasks that wait for nodes, in creation order; empty if this pool cannot run multi-node tasks.
+    /// A job's multi-node tasks that wait for nodes, in creation order; empty if this pool cannot
+    /// run multi-node tasks.
     pub fn gangs(&self, job: JobKey) -> impl Iterator<Item = TaskKey> + use<'a> {
         let is_for_them = self.pool.spec.takes_multi_node_tasks();
         let job = self.cluster.jobs.get(&job).filter(|_| is_for_them);
@@ -616,7 +669,8 @@ impl<'a> ReadyPool<'a> {
         found.is_some_and(|(job, node)| self.cluster.suits_gangs(job, node))
     }
 
-    /// The job's manager task while it waits for a node; no other task of the job is assigned before it.
+    /// The job's manager task while it waits for a node; no other task of the job is assigned
+    /// before it.
     pub fn manager(&self, job: JobKey) -> Option<(TaskKey, Needs)> {
         let job = self.cluster.jobs.get(&job)?;
         let OfferedTasks::Manager(task) = job.offered() else { return None };
@@ -629,7 +683,8 @@ impl<'a> ReadyPool<'a> {
         Some(self.cluster.readiness(job, node))
     }
 
-    /// Whether the node is ruled out for the job: the job may not use its host, or the job's preparation task failed there.
+    /// Whether the node is ruled out for the job: the job may not use its host, or the job's
+    /// preparation task failed there.
     pub fn is_barred(&self, job: JobKey, node: NodeKey) -> bool {
         self.readiness(job, node) == Some(PreparationStatus::Barred)
     }
@@ -639,7 +694,8 @@ impl<'a> ReadyPool<'a> {
         self.readiness(job, node) == Some(PreparationStatus::Ready)
     }
 
-    /// Whether the job has a preparation task or restricts its hosts, so that not every node can run its tasks at once.
+    /// Whether the job has a preparation task or restricts its hosts, so that not every node can
+    /// run its tasks at once.
     pub fn chooses_nodes(&self, job: JobKey) -> bool {
         let Some(job) = self.cluster.jobs.get(&job) else { return false };
         job.wishes.chooses_hosts()
@@ -651,7 +707,8 @@ impl<'a> ReadyPool<'a> {
     /// How many more tasks of the job may be assigned before it reaches `maxParallelTasks`.
     pub fn parallel_left(&self, job: JobKey) -> u64 {
         let Some(job) = self.cluster.jobs.get(&job) else { return 0 };
-        u64::try_from(job.record.spec.max_parallel_tasks).map_or(u64::MAX, |max| max.saturating_sub(job.live))
+        u64::try_from(job.record.spec.max_parallel_tasks)
+            .map_or(u64::MAX, |max| max.saturating_sub(job.live))
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = NodeKey> + use<'a> {

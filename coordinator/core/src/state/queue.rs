@@ -1,4 +1,5 @@
-//! The per-pool queue of jobs with ready tasks, sorted by age, by fair share, and by how long they have waited.
+//! The per-pool queue of jobs with ready tasks, sorted by age, by fair share, and by how long they
+//! have waited.
 
 use super::cluster::Cluster;
 use super::index::{Account, Job, OfferedTasks};
@@ -34,7 +35,8 @@ impl Width {
     }
 }
 
-/// A job's requirements for machines. If a task of one job fits nowhere, the planner skips all jobs with equal requirements at once.
+/// A job's requirements for machines. If a task of one job fits nowhere, the planner skips all jobs
+/// with equal requirements at once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shape {
     worker_protocol: u32,
@@ -94,7 +96,8 @@ impl EqualJobs {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     pub by_age: BTreeSet<(Reverse<i16>, JobKey)>,
-    /// Jobs grouped by owner for fair share, so a change in an owner's usage needs no re-sorting. Owners without jobs have no entry.
+    /// Jobs grouped by owner for fair share, so a change in an owner's usage needs no re-sorting.
+    /// Owners without jobs have no entry.
     pub by_owner: BTreeMap<Person, PersonJobs>,
     /// The number of queued jobs that have a resource request.
     pub demands: usize,
@@ -171,7 +174,8 @@ impl QueueEntry {
         (Reverse(self.priority), self.used_slots, self.turn, job)
     }
 
-    /// Whether this entry still matches the job, ignoring the job's used slots and round-robin number.
+    /// Whether this entry still matches the job, ignoring the job's used slots and round-robin
+    /// number.
     fn describes(&self, job: &Job, next: NextTask) -> bool {
         self.priority == job.record.spec.priority
             && self.length == next.length
@@ -249,8 +253,10 @@ impl Cluster {
         let next = self.jobs.get(&key).and_then(|job| self.next_task(job));
         let Some(job) = self.jobs.get_mut(&key) else { return };
         let Some(account) = self.accounts.get_mut(&job.record.account) else { return };
-        let stays = job.queued.as_ref().zip(next).is_some_and(|(entry, next)| entry.describes(job, next));
-        // Fast path for when a task is assigned or ends: the job stays queued, so only update its position.
+        let stays =
+            job.queued.as_ref().zip(next).is_some_and(|(entry, next)| entry.describes(job, next));
+        // Fast path for when a task is assigned or ends: the job stays queued, so only update its
+        // position.
         if let Some(entry) = job.queued.as_mut().filter(|_| stays) {
             if let Some(queue) = account.queues.get_mut(&entry.pool)
                 && (entry.used_slots, entry.turn) != (job.used_slots, job.turn)

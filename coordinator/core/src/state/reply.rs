@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The answer to one command. A refusal changed nothing.
 pub type Reply = Result<Outcome, Refusal>;
 
-/// A record's version, which changes with every update that clients may check by ETag. Shown as `0x…`.
+/// A record's version, which changes with every update that clients may check by ETag. Shown as
+/// `0x…`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
     pub etag: u64,
@@ -86,7 +87,8 @@ impl From<RefusalCode> for Refusal {
     }
 }
 
-/// Codes that depend on state, named exactly as on the wire (`docs/reference/errors.md`). Add new variants only at the end.
+/// Codes that depend on state, named exactly as on the wire (`docs/reference/errors.md`). Add new
+/// variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RefusalCode {
     AccountNotFound,
@@ -132,8 +134,9 @@ pub enum RefusalCode {
     JobScheduleWithSameIdExists,
     /// A job already has the new schedule's name.
     JobWithSameIdExists,
-    /// The command entered the log in a different Raft term than it was proposed for. The proposer gets a "no quorum" error, as if it had
-    /// lost leadership before proposing. Clients never see this code.
+    /// The command entered the log in a different Raft term than it was proposed for. The proposer
+    /// gets a "no quorum" error, as if it had lost leadership before proposing. Clients never see
+    /// this code.
     OtherTerm,
     TaskIdSameAsJobPreparationTask,
     TaskIdSameAsJobReleaseTask,
@@ -150,7 +153,8 @@ pub enum RefusalCode {
     CertificateExists,
     CertificateNotFound,
     CertificateStateActive,
-    /// A new job depends on a job that has already ended with the wrong outcome; the detail gives that outcome.
+    /// A new job depends on a job that has already ended with the wrong outcome; the detail gives
+    /// that outcome.
     JobDependencyFailed,
     Lease(LeaseCode),
     /// A person has reached a quota, or was removed; the detail says which.
@@ -163,7 +167,8 @@ pub enum MembershipCode {
     /// The state belongs to another cluster.
     ClusterMismatch,
     TokenExists,
-    /// The token does not exist, or the secret is wrong. One code covers both, so that callers cannot probe for tokens.
+    /// The token does not exist, or the secret is wrong. One code covers both, so that callers
+    /// cannot probe for tokens.
     TokenNotFound,
     TokenRevoked,
     TokenExpired,
@@ -179,7 +184,8 @@ pub enum MembershipCode {
     HostNotAdmitted,
     /// The identity was admitted on another machine.
     HostIdentityCopied,
-    /// The member number requested when a cluster is created, recovered or restored was already used by another coordinator.
+    /// The member number requested when a cluster is created, recovered or restored was already
+    /// used by another coordinator.
     MemberNumberGiven,
     /// Upgrades of the cluster version are on hold.
     VersionHeld,

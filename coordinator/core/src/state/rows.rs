@@ -1,8 +1,9 @@
-//! The rows that hold specs. A pool, job, schedule or array has one row with its record and its spec; a task's spec has a row of its
-//! own, which stays on disk.
+//! The rows that hold specs. A pool, job, schedule or array has one row with its record and its
+//! spec; a task's spec has a row of its own, which stays on disk.
 //!
-//! Below cluster version 10 the rows use the format of older releases ([`versions`]), which is why callers pass the kind of change. After
-//! the version is raised, a record keeps the old format until its next change.
+//! Below cluster version 10 the rows use the format of older releases ([`versions`]), which is why
+//! callers pass the kind of change. After the version is raised, a record keeps the old format
+//! until its next change.
 
 use super::index::{Job, Pool, Schedule};
 use super::keys::{self, RowKey};
@@ -75,7 +76,8 @@ impl Step<'_> {
 
     pub fn delete_task_spec(&mut self, account: AccountId, task: TaskKey) {
         self.delete(keys::task_spec(account, task));
-        // The format of the task's stored spec is not known here, so also delete the second row that older releases wrote.
+        // The format of the task's stored spec is not known here, so also delete the second row
+        // that older releases wrote.
         self.delete(released::beside_task(account, task));
     }
 
@@ -152,7 +154,8 @@ pub(super) fn decode_array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
     if versions::load::is_released(row) { versions::load::array(row) } else { decode(row) }
 }
 
-/// Reads the spec of a non-array task; `None` if it is not stored. `read` fetches a row from the store by key.
+/// Reads the spec of a non-array task; `None` if it is not stored. `read` fetches a row from the
+/// store by key.
 pub fn read_task_spec<Row: AsRef<[u8]>, Error: From<codec::Error>>(
     account: AccountId,
     task: TaskKey,

@@ -1,11 +1,14 @@
 //! Runs: the attempts that are assigned to nodes (`task-execution.md` §2, §9, §15).
 //!
-//! Three kinds of record have attempts: tasks, the preparations and releases of jobs (*chores*), and the subtasks of multi-node tasks. All
-//! three take their keys from one sequence, and hosts do not distinguish them. A [`Run`] is the latest attempt of one such record.
+//! Three kinds of record have attempts: tasks, the preparations and releases of jobs (*chores*),
+//! and the subtasks of multi-node tasks. All three take their keys from one sequence, and hosts do
+//! not distinguish them. A [`Run`] is the latest attempt of one such record.
 //!
-//! A message about an attempt counts only if it names the latest attempt and comes from that attempt's node ([`Cluster::run_on`]); all
-//! other messages are outdated and are dropped silently. A record gets its next attempt only when the previous one is known to have ended:
-//! the node reported its end or returned it unstarted, or the host's lease expired. The one exception is in `cut_off`.
+//! A message about an attempt counts only if it names the latest attempt and comes from that
+//! attempt's node ([`Cluster::run_on`]); all other messages are outdated and are dropped silently.
+//! A record gets its next attempt only when the previous one is known to have ended: the node
+//! reported its end or returned it unstarted, or the host's lease expired. The one exception is in
+//! `cut_off`.
 //!
 //! | module | decides |
 //! | --- | --- |
@@ -43,7 +46,9 @@ pub(super) mod restarts;
 mod tests;
 
 use super::cluster::Cluster;
-use super::records::{ChorePlace, ChoreRecord, Ending, SubtaskPlace, SubtaskRecord, TaskPlace, TaskRecord};
+use super::records::{
+    ChorePlace, ChoreRecord, Ending, SubtaskPlace, SubtaskRecord, TaskPlace, TaskRecord,
+};
 use lote_types::model::{AccountId, AttemptRef, JobKey, NodeKey, TaskKey};
 
 /// The kind of record that a run belongs to.
@@ -56,7 +61,8 @@ pub enum RunKind {
     Subtask,
 }
 
-/// The latest attempt of a task, a subtask, or a preparation or release task. It is derived from that record and is not stored.
+/// The latest attempt of a task, a subtask, or a preparation or release task. It is derived from
+/// that record and is not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
     pub kind: RunKind,
@@ -67,7 +73,8 @@ pub struct Run {
     pub node: Option<NodeKey>,
     /// Whether the attempt was launched and its node has not confirmed its end.
     pub is_held: bool,
-    /// Whether a held attempt must not be sent again, because the node has started it or has to end it.
+    /// Whether a held attempt must not be sent again, because the node has started it or has to end
+    /// it.
     pub started: bool,
     /// The slots that the attempt takes on its node.
     pub slots: u16,
@@ -80,7 +87,8 @@ impl Run {
         self.is_held && !self.started
     }
 
-    /// Whether the attempt's result would be accepted. A result is accepted even after the lease expires, until the task is reassigned.
+    /// Whether the attempt's result would be accepted. A result is accepted even after the lease
+    /// expires, until the task is reassigned.
     fn accepts_result(&self) -> bool {
         match self.ending {
             Some(Ending::Closed) => false,
@@ -100,7 +108,9 @@ impl From<&TaskRecord> for Run {
             is_held: task.held_by().is_some(),
             started: !matches!(
                 task.place,
-                TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. }
+                TaskPlace::Assigned { .. }
+                    | TaskPlace::Preparing { .. }
+                    | TaskPlace::Coordinating { .. }
             ),
             slots: task.slots,
             ending: task.ending,
@@ -149,22 +159,24 @@ impl Cluster {
         self.tasks.get(key).map(Run::from).or_else(chore).or_else(subtask)
     }
 
-    /// The run of this attempt; `None` if a later attempt has replaced it, or its record is deleted.
+    /// The run of this attempt; `None` if a later attempt has replaced it, or its record is
+    /// deleted.
     pub fn run(&self, attempt: AttemptRef) -> Option<Run> {
         self.latest_run(attempt.task).filter(|run| run.attempt == attempt)
     }
 
-    /// Returns the run only if `attempt` is the latest attempt and was assigned to `node`. Used to reject outdated messages.
+    /// Returns the run only if `attempt` is the latest attempt and was assigned to `node`. Used to
+    /// reject outdated messages.
     fn run_on(&self, node: NodeKey, attempt: AttemptRef) -> Option<Run> {
         self.run(attempt).filter(|run| run.node == Some(node))
     }
 
-    /// The runs that a node holds: its tasks, then its job preparation and release tasks, then its subtasks.
+    /// The runs that a node holds: its tasks, then its job preparation and release tasks, then its
+    /// subtasks.
     pub fn attempts_on(&self, node: NodeKey) -> impl Iterator<Item = Run> + use<'_> {
-        let keys =
-            self.nodes.get(node).into_iter().flat_map(|node| {
-                node.held.iter().chain(node.open_chores.iter().chain(&node.subtasks).copied())
-            });
+        let keys = self.nodes.get(node).into_iter().flat_map(|node| {
+            node.held.iter().chain(node.open_chores.iter().chain(&node.subtasks).copied())
+        });
         keys.filter_map(|key| self.latest_run(key)).filter(|run| run.is_held)
     }
 }

@@ -1,4 +1,5 @@
-//! The context for applying one command: its time, account and writes, how many more records it may change, and which ones to recheck.
+//! The context for applying one command: its time, account and writes, how many more records it may
+//! change, and which ones to recheck.
 
 use super::batch::Batch;
 use super::cluster::Event;
@@ -13,9 +14,11 @@ use lote_types::model::{
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The format version byte of rows without specs (see [`super::rows`] for the others). Add variants to stored enums only at the end.
+/// The format version byte of rows without specs (see [`super::rows`] for the others). Add variants
+/// to stored enums only at the end.
 pub const ROW_VERSION: u8 = 1;
-/// Maximum records that one command may touch (`ARCHITECTURE.md`, replicated state). Larger operations continue in later log entries.
+/// Maximum records that one command may touch (`ARCHITECTURE.md`, replicated state). Larger
+/// operations continue in later log entries.
 pub const RECORDS_MAX: usize = 1_000;
 
 pub(super) struct Step<'a> {
@@ -48,7 +51,8 @@ pub(super) struct Step<'a> {
     pub pools: Marks<PoolKey>,
     /// Node records to be written once at the end, however often they changed.
     pub node_rows: Marks<NodeKey>,
-    /// Changed array segments, identified by their first task. Each row is written once, at the end of the command.
+    /// Changed array segments, identified by their first task. Each row is written once, at the end
+    /// of the command.
     pub stretches: Marks<(AccountId, JobKey, TaskKey)>,
     /// Changed usage ledger entries. Each is written once, at the end of the command.
     pub spent: Marks<(AccountId, Day, JobKey)>,
@@ -103,7 +107,8 @@ impl<'a> Step<'a> {
         self.batch.events.push(event);
     }
 
-    /// Subtracts `count` records from the command's budget. Refuses if `count` exceeds the limit for one log entry.
+    /// Subtracts `count` records from the command's budget. Refuses if `count` exceeds the limit
+    /// for one log entry.
     pub fn spend_all(&mut self, count: usize) -> Result<(), Refusal> {
         if count > RECORDS_MAX {
             let detail = format!("{count} entries in one command; the limit is {RECORDS_MAX}");

@@ -1,6 +1,6 @@
-//! A compact map for records with sequential keys. Keys are never reused, so records fill fixed arrays (leaves), arrays of leaves form
-//! pages, and a list holds the pages. The overhead is about eight bytes per record, against sixty in a B-tree, and a lookup takes few
-//! comparisons.
+//! A compact map for records with sequential keys. Keys are never reused, so records fill fixed
+//! arrays (leaves), arrays of leaves form pages, and a list holds the pages. The overhead is about
+//! eight bytes per record, against sixty in a B-tree, and a lookup takes few comparisons.
 
 use lote_types::model::{NodeKey, TaskKey};
 use std::borrow::Borrow;

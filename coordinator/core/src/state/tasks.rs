@@ -1,4 +1,5 @@
-//! User operations on tasks: add, update, terminate, reactivate, delete (`jobs-and-tasks.md` §5). `runs` covers how nodes run tasks.
+//! User operations on tasks: add, update, terminate, reactivate, delete (`jobs-and-tasks.md` §5).
+//! `runs` covers how nodes run tasks.
 
 pub(super) mod all_tasks;
 pub(super) mod arrays;
@@ -21,8 +22,8 @@ use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use super::runs::exits::FinalEnd;
 use super::step::Step;
 use lote_types::model::{
-    ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints, TaskFailureAction,
-    TaskId, TaskKey, TaskResult, TaskTies,
+    ExitOptions, JobId, JobKey, JobState, NodeKey, RestartCause, Span, TaskConstraints,
+    TaskFailureAction, TaskId, TaskKey, TaskResult, TaskTies,
 };
 use lote_types::protocol::host::{KillReason, TaskDirectory};
 
@@ -82,14 +83,18 @@ impl Cluster {
         let affinity = self.named_node(job_key, &task.spec.affinity_id);
         let now = step.now;
         let constraints = self.new_constraints(job_key, task);
-        let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
+        let job =
+            self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         let account = job.record.account;
         self.meta.last_task = self.meta.last_task.next();
         let key = self.meta.last_task;
         job.tasks.insert(&task.spec.id, key);
         job.note_manager(&task.spec.id, key, now);
         if let Some(settings) = &task.spec.multi_instance {
-            self.add_gang(step, GangRecord { task: key, job: job_key, instances: settings.instances });
+            self.add_gang(
+                step,
+                GangRecord { task: key, job: job_key, instances: settings.instances },
+            );
         }
         let version = self.next_version(step);
         let place = self.tie_task(step, job_key, key, &task.ties);
@@ -120,7 +125,8 @@ impl Cluster {
         self.pools.get(&pool.key)?.by_name.get(id).copied()
     }
 
-    /// Looks up a task for an update. Refuses if its job is being deleted or the precondition fails.
+    /// Looks up a task for an update. Refuses if its job is being deleted or the precondition
+    /// fails.
     fn task_to_change(
         &mut self,
         step: &Step,
@@ -159,9 +165,14 @@ impl Cluster {
         let node = task.held_by();
         let retry_count = task.retry_count;
         let started = task.started;
-        let default = self.jobs.get(&job).map_or(0, |job| job.record.spec.constraints.max_task_retry_count);
+        let default =
+            self.jobs.get(&job).map_or(0, |job| job.record.spec.constraints.max_task_retry_count);
         let version = self.next_version(step);
-        let now = TaskConstraints { max_wall_clock, retention, max_retry_count: retries.unwrap_or(default) };
+        let now = TaskConstraints {
+            max_wall_clock,
+            retention,
+            max_retry_count: retries.unwrap_or(default),
+        };
         self.change_task(step, key, |task| {
             task.version = version;
             task.constraints = now;
@@ -174,10 +185,12 @@ impl Cluster {
 
         if let Some(node) = node {
             if now.max_wall_clock != before.max_wall_clock {
-                // A multi-node task's wall clock started with its coordination command, so subtract the time already used.
+                // A multi-node task's wall clock started with its coordination command, so subtract
+                // the time already used.
                 let started = started.filter(|_| self.gangs.contains_key(&key));
                 let used_ms = started.map_or(0, |started| step.now.since_ms(started));
-                let wall_clock_ms = max_wall_clock.as_limit_ms().map(|ms| ms.saturating_sub(used_ms));
+                let wall_clock_ms =
+                    max_wall_clock.as_limit_ms().map(|ms| ms.saturating_sub(used_ms));
                 step.event(Event::WallClock { node, attempt, wall_clock_ms });
             }
             if (now.retention, now.max_retry_count) != (before.retention, before.max_retry_count) {
@@ -246,7 +259,8 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
-    /// Reruns a task under the same id. A running task restarts once its process has ended; a waiting task will run anyway.
+    /// Reruns a task under the same id. A running task restarts once its process has ended; a
+    /// waiting task will run anyway.
     pub(super) fn requeue_task(
         &mut self,
         step: &mut Step,
@@ -260,7 +274,8 @@ impl Cluster {
         let is_completed = matches!(found.place, TaskPlace::Completed { .. });
         if self.tasks.get(key).is_some_and(|task| self.runs_once(task)) {
             let why = format!(
-                "The job `{job}` was submitted with --no-requeue; submit it again, or use `lote job retry`."
+                "The job `{job}` was submitted with --no-requeue; submit it again, or use `lote \
+                 job retry`."
             );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
@@ -297,10 +312,19 @@ impl Cluster {
         let Some(task) = self.tasks.remove(key) else { return };
         let held = task.held_by();
         self.manager_removed(step, &task);
-        self.note_spent(step, TaskRunTimes::of(&task, task.started), &TaskIndexEntry::of(&task), None);
+        self.note_spent(
+            step,
+            TaskRunTimes::of(&task, task.started),
+            &TaskIndexEntry::of(&task),
+            None,
+        );
         self.move_standing(key, task.job, Some(TaskIndexEntry::of(&task)), None);
         if let Some(node) = held {
-            step.event(Event::Kill { node, attempt: task.attempt_ref(), reason: KillReason::Fenced });
+            step.event(Event::Kill {
+                node,
+                attempt: task.attempt_ref(),
+                reason: KillReason::Fenced,
+            });
         }
         if let Some(job) = self.jobs.get_mut(&task.job) {
             job.tasks.remove(&task.id);
@@ -358,13 +382,19 @@ pub(super) fn check_ties(job: &JobRecord, ties: &TaskTies) -> Result<(), Refusal
     let says = |what: fn(&ExitOptions) -> bool| {
         ties.exit_conditions.as_ref().is_some_and(|conditions| conditions.options().any(what))
     };
-    let invalid = |detail: &str| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
+    let invalid =
+        |detail: &str| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(detail));
     if !job.spec.uses_task_dependencies && says(|options| options.dependency.is_some()) {
-        return invalid("exitConditions with a dependencyAction need usesTaskDependencies = true on the job");
-    }
-    if job.spec.on_task_failure == TaskFailureAction::NoAction && says(|options| options.job.is_some()) {
         return invalid(
-            "exitConditions with a jobAction need onTaskFailure = performexitoptionsjobaction on the job",
+            "exitConditions with a dependencyAction need usesTaskDependencies = true on the job",
+        );
+    }
+    if job.spec.on_task_failure == TaskFailureAction::NoAction
+        && says(|options| options.job.is_some())
+    {
+        return invalid(
+            "exitConditions with a jobAction need onTaskFailure = performexitoptionsjobaction on \
+             the job",
         );
     }
     Ok(())

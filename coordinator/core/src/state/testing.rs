@@ -1,15 +1,20 @@
-//! Test support, not for production code: one-line helpers that build clusters with pools, nodes, jobs and tasks.
+//! Test support, not for production code: one-line helpers that build clusters with pools, nodes,
+//! jobs and tasks.
 //!
-//! A [`World`] owns a [`Cluster`], the rows a store would hold, the log of applied commands, and a clock that only the test advances. Most
-//! helpers panic on a refusal; a test that expects one calls [`World::act`].
+//! A [`World`] owns a [`Cluster`], the rows a store would hold, the log of applied commands, and a
+//! clock that only the test advances. Most helpers panic on a refusal; a test that expects one
+//! calls [`World::act`].
 
 pub mod random;
 
 use super::command::{
-    Action, Admission, Command, Condition, FirstTasks, IdempotencyKey, NodeChange, TaskAdd, WholeJob,
+    Action, Admission, Command, Condition, FirstTasks, IdempotencyKey, NodeChange, TaskAdd,
+    WholeJob,
 };
 use super::version::NEWEST;
-use super::{Batch, Cluster, Event, NodeOrder, NodeRecord, Outcome, RefusalCode, Reply, Stamp, TaskRecord};
+use super::{
+    Batch, Cluster, Event, NodeOrder, NodeRecord, Outcome, RefusalCode, Reply, Stamp, TaskRecord,
+};
 use crate::state::Replacing;
 use lote_types::model::*;
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
@@ -49,7 +54,8 @@ pub fn task_id(id: &str) -> TaskId {
     TaskId::new(id).expect("a task id")
 }
 
-/// The usual pool spec for tests: a target of `target` dedicated one-core nodes with `slots` slots each.
+/// The usual pool spec for tests: a target of `target` dedicated one-core nodes with `slots` slots
+/// each.
 pub fn pool_spec(id: &str, target: u32, slots: u16) -> PoolSpec {
     PoolSpec {
         target_dedicated: target,
@@ -74,7 +80,8 @@ pub fn task_add(id: &str) -> TaskAdd {
     }
 }
 
-/// A job manager task with the id `manager`. It takes one slot, is not exclusive, and terminates its job when it completes.
+/// A job manager task with the id `manager`. It takes one slot, is not exclusive, and terminates
+/// its job when it completes.
 pub fn manager() -> ManagerTask {
     let task = task_add("manager");
     ManagerTask {
@@ -115,7 +122,11 @@ pub fn capacity(cores: u32) -> HostCapacity {
 
 /// Admits a worker without a token.
 pub fn admit_worker(peer: &str) -> Action {
-    Action::MemberAdmit { token: None, admission: Box::new(worker(peer)), replacing: Replacing::AtOnce }
+    Action::MemberAdmit {
+        token: None,
+        admission: Box::new(worker(peer)),
+        replacing: Replacing::AtOnce,
+    }
 }
 
 /// The command with which an admitted worker's host joins.
@@ -145,14 +156,16 @@ pub fn code(reply: Reply) -> RefusalCode {
 }
 
 impl World {
-    /// Creates a cluster with the account `lote`, at the newest version, as if this build had created it.
+    /// Creates a cluster with the account `lote`, at the newest version, as if this build had
+    /// created it.
     pub fn new() -> World {
         let mut world = World::unsaid();
         world.ok(Action::VersionRaise { to: NEWEST, witnesses: Vec::new() });
         world
     }
 
-    /// Creates a cluster with no recorded version, as left by a build from before cluster versions existed.
+    /// Creates a cluster with no recorded version, as left by a build from before cluster versions
+    /// existed.
     pub fn unsaid() -> World {
         let mut world = World {
             cluster: Cluster::new(),
@@ -292,7 +305,8 @@ impl World {
         self.job_with(job_spec(id, pool))
     }
 
-    /// Adds, in one command, a job of `owner` on pool `p` with `count` tasks (`0`, `1`, …) that each request `resources`.
+    /// Adds, in one command, a job of `owner` on pool `p` with `count` tasks (`0`, `1`, …) that
+    /// each request `resources`.
     pub fn job_of(&mut self, owner: &str, id: &str, count: usize, resources: Resources) -> JobKey {
         let mut spec = job_spec(id, "p");
         spec.others = Others::from(format!(r#"{{"owner":"{owner}"}}"#).as_str());
@@ -327,7 +341,9 @@ impl World {
     pub fn task_with(&mut self, job: &str, task: TaskAdd) -> TaskKey {
         let id = task.spec.id.clone();
         match self.ok(Action::TasksAdd { job: job_id(job), tasks: vec![task] }) {
-            Outcome::TasksAdded(results) => assert!(results.iter().all(|(_, r)| r.is_ok()), "{results:?}"),
+            Outcome::TasksAdded(results) => {
+                assert!(results.iter().all(|(_, r)| r.is_ok()), "{results:?}")
+            }
             other => panic!("{other:?}"),
         }
         self.task_named(job, id.as_str()).key
@@ -335,8 +351,11 @@ impl World {
 
     /// Adds a multi-node task that needs `instances` nodes.
     pub fn gang(&mut self, job: &str, mut task: TaskAdd, instances: u16) -> TaskKey {
-        let settings =
-            MultiInstance { instances, coordination_command: "true".to_owned(), common_files: Vec::new() };
+        let settings = MultiInstance {
+            instances,
+            coordination_command: "true".to_owned(),
+            common_files: Vec::new(),
+        };
         task.spec.multi_instance = Some(Box::new(settings));
         self.task_with(job, task)
     }
@@ -368,7 +387,13 @@ impl World {
     }
 
     /// Reports one attempt.
-    pub fn report(&mut self, node: NodeKey, attempt: AttemptRef, started: bool, end: Option<AttemptOutcome>) {
+    pub fn report(
+        &mut self,
+        node: NodeKey,
+        attempt: AttemptRef,
+        started: bool,
+        end: Option<AttemptOutcome>,
+    ) {
         let at = self.now;
         let report = AttemptReport {
             attempt,
@@ -399,8 +424,8 @@ impl World {
         self.end(node, attempt, exited(exit_code));
     }
 
-    /// Simulates nodes that act on all pending events: they kill attempts, return recalled ones, and reboot or wipe themselves. Also
-    /// finishes every multi-step operation.
+    /// Simulates nodes that act on all pending events: they kill attempts, return recalled ones,
+    /// and reboot or wipe themselves. Also finishes every multi-step operation.
     pub fn obey(&mut self) {
         loop {
             let cursors: Vec<_> = self.cluster.cursors().collect();
@@ -449,7 +474,11 @@ impl World {
     }
 
     pub fn delete(&mut self, job: &str) -> Reply {
-        self.act(Action::JobDelete { job: job_id(job), condition: Condition::default(), force: false })
+        self.act(Action::JobDelete {
+            job: job_id(job),
+            condition: Condition::default(),
+            force: false,
+        })
     }
 
     pub fn terminate_task(&mut self, job: &str, task: &str) -> Reply {

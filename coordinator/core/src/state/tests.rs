@@ -1,4 +1,5 @@
-//! Tests the state machine against the scenarios in the behaviour specs. Each test is named after its scenario's table row.
+//! Tests the state machine against the scenarios in the behaviour specs. Each test is named after
+//! its scenario's table row.
 
 mod applications;
 mod arrays;

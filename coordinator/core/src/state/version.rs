@@ -1,13 +1,16 @@
-//! The cluster version, which selects the rules and commands in force (`docs/development/decisions/0007-rolling-upgrades.md`).
+//! The cluster version, which selects the rules and commands in force
+//! (`docs/development/decisions/0007-rolling-upgrades.md`).
 //!
-//! A build supports a range of versions. The cluster's current version is replicated state; a command raises it once every
-//! coordinator supports the next one, and it is never lowered. All behaviour that is new or differs from older builds depends on
-//! the version: [`Action::since`] gives the first version at which a command may be proposed, and a rule of `apply` whose outcome
-//! changed checks [`Cluster::version`]. So all builds that support the cluster's version work side by side and can replace each
-//! other.
+//! A build supports a range of versions. The cluster's current version is replicated state; a
+//! command raises it once every coordinator supports the next one, and it is never lowered. All
+//! behaviour that is new or differs from older builds depends on the version: [`Action::since`]
+//! gives the first version at which a command may be proposed, and a rule of `apply` whose outcome
+//! changed checks [`Cluster::version`]. So all builds that support the cluster's version work side
+//! by side and can replace each other.
 //!
-//! To add a version: add a constant here that documents its features, point [`NEWEST`] to it, list the new commands in
-//! [`Action::since`], and record the log of the previous version (`replication/tests/golden.rs`).
+//! To add a version: add a constant here that documents its features, point [`NEWEST`] to it, list
+//! the new commands in [`Action::since`], and record the log of the previous version
+//! (`replication/tests/golden.rs`).
 
 use super::access::{AccessChange, Rights};
 use super::cluster::Cluster;
@@ -32,24 +35,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version of release 07d097f. Also applies until a cluster has recorded its version, as in its first second.
+    /// The version of release 07d097f. Also applies until a cluster has recorded its version, as in
+    /// its first second.
     pub const V8: ClusterVersion = ClusterVersion(8);
-    /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies; task requests for a share of a
-    /// machine or of a limit; error lines of failed tasks; peak memory; node deallocation.
+    /// Adds: account keys, access tokens and certificates; worker maintenance; job dependencies;
+    /// task requests for a share of a machine or of a limit; error lines of failed tasks; peak
+    /// memory; node deallocation.
     pub const V9: ClusterVersion = ClusterVersion(9);
-    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their tasks; users, with fair-share order,
-    /// per-user limits and usage; the audit log; retention of jobs; pools with a node on each machine; the load of machines; leases of
-    /// blobs.
+    /// Adds: specs as JSON text, in one row with their record; atomic creation of jobs with their
+    /// tasks; users, with fair-share order, per-user limits and usage; the audit log; retention of
+    /// jobs; pools with a node on each machine; the load of machines; leases of blobs.
     pub const V10: ClusterVersion = ClusterVersion(10);
-    /// Adds: typed processes and Slurm options; independent start conditions; retries within their job; one account of resources for each
-    /// machine; pool rules and planned drains; tasks that outlive an outage; quotas for each person; snapshots of folders.
+    /// Adds: typed processes and Slurm options; independent start conditions; retries within their
+    /// job; one account of resources for each machine; pool rules and planned drains; tasks that
+    /// outlive an outage; quotas for each person; snapshots of folders.
     pub const V11: ClusterVersion = ClusterVersion(11);
-    /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks; ranks divided among machines; lending, and
-    /// reclaiming idle GPUs; successors of several jobs on one node; drains that end by themselves; holds after a restore or failed prologs;
-    /// notifications of schedules; surveys, histories and reboots of machines; join tokens that grant trust; the time of the last backup.
+    /// Adds: tickets and rounds for the results of snapshots; confirmed ends of multi-node tasks;
+    /// ranks divided among machines; lending, and reclaiming idle GPUs; successors of several jobs
+    /// on one node; drains that end by themselves; holds after a restore or failed prologs;
+    /// notifications of schedules; surveys, histories and reboots of machines; join tokens that
+    /// grant trust; the time of the last backup.
     pub const V12: ClusterVersion = ClusterVersion(12);
-    /// The version of the simulated [next build](play_next_build). Tests recognise it by its behaviour: ETags go up by two, and
-    /// it has one extra command.
+    /// The version of the simulated [next build](play_next_build). Tests recognise it by its
+    /// behaviour: ETags go up by two, and it has one extra command.
     #[cfg(debug_assertions)]
     pub const NEXT: ClusterVersion = ClusterVersion(NEWEST.0 + 1);
 }
@@ -67,7 +75,8 @@ pub const NEWEST: ClusterVersion = ClusterVersion::V12;
 
 static IS_NEXT_BUILD: AtomicBool = AtomicBool::new(false);
 
-/// Makes this process act as the next build, which supports one more version. For upgrade tests; only in debug builds.
+/// Makes this process act as the next build, which supports one more version. For upgrade tests;
+/// only in debug builds.
 #[cfg(debug_assertions)]
 pub fn play_next_build() {
     IS_NEXT_BUILD.store(true, Ordering::Relaxed);
@@ -80,7 +89,11 @@ pub(super) fn is_next_build() -> bool {
 /// The name of this build.
 pub fn software() -> &'static str {
     static NEXT: OnceLock<String> = OnceLock::new();
-    if is_next_build() { NEXT.get_or_init(|| format!("{}.next", software::name())) } else { software::name() }
+    if is_next_build() {
+        NEXT.get_or_init(|| format!("{}.next", software::name()))
+    } else {
+        software::name()
+    }
 }
 
 /// Maximum accepted length of a build's name, in bytes.
@@ -104,7 +117,8 @@ impl SupportedVersions {
         (self.oldest..=self.newest).contains(&version)
     }
 
-    /// Checks that a build with this range, named `software`, can work in a cluster at version `cluster`.
+    /// Checks that a build with this range, named `software`, can work in a cluster at version
+    /// `cluster`.
     pub fn check(&self, software: &str, cluster: ClusterVersion) -> Result<(), Unsupported> {
         let software = software.to_owned();
         let supported = *self;
@@ -132,9 +146,9 @@ impl fmt::Display for SupportedVersions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unsupported {
     #[error(
-        "the cluster is at version {cluster}, and lote {software} supports {supported}: start a newer build here, one \
-         that supports version {cluster}; a cluster never goes back (next time, `lote upgrade hold` before the upgrade \
-         keeps the way back open)"
+        "the cluster is at version {cluster}, and lote {software} supports {supported}: start a \
+         newer build here, one that supports version {cluster}; a cluster never goes back (next \
+         time, `lote upgrade hold` before the upgrade keeps the way back open)"
     )]
     TooOld { cluster: ClusterVersion, software: String, supported: SupportedVersions },
     #[error(
@@ -148,13 +162,19 @@ pub enum Unsupported {
 /// This build's name and version range, as reported to peers.
 pub fn build() -> Build {
     let supported = supported();
-    Build { software: software().to_owned(), oldest: supported.oldest.0, newest: supported.newest.0 }
+    Build {
+        software: software().to_owned(),
+        oldest: supported.oldest.0,
+        newest: supported.newest.0,
+    }
 }
 
 /// Returns the name and version range of a peer's build, if they are valid.
 pub fn read_build(build: &Build) -> Option<(String, SupportedVersions)> {
-    let supported =
-        SupportedVersions { oldest: ClusterVersion(build.oldest), newest: ClusterVersion(build.newest) };
+    let supported = SupportedVersions {
+        oldest: ClusterVersion(build.oldest),
+        newest: ClusterVersion(build.newest),
+    };
     let is_sane = supported.oldest.0 > 0
         && supported.oldest <= supported.newest
         && build.software.len() <= SOFTWARE_MAX
@@ -172,8 +192,11 @@ pub fn build_text() -> String {
 pub fn parse_build_text(text: &str) -> Option<(String, SupportedVersions)> {
     let (software, range) = text.rsplit_once('/')?;
     let (oldest, newest) = range.split_once('-')?;
-    let build =
-        Build { software: software.to_owned(), oldest: oldest.parse().ok()?, newest: newest.parse().ok()? };
+    let build = Build {
+        software: software.to_owned(),
+        oldest: oldest.parse().ok()?,
+        newest: newest.parse().ok()?,
+    };
     read_build(&build)
 }
 
@@ -211,7 +234,8 @@ impl Upgrade {
     /// Loads a stored row into memory. Returns false if the row does not belong to this module.
     pub fn load(&mut self, rest: &[u8], value: &[u8]) -> Result<bool, String> {
         fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, String> {
-            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT).map_err(|error| error.to_string())
+            codec::decode(ROW_VERSION, value, codec::LIMIT_DEFAULT)
+                .map_err(|error| error.to_string())
         }
         match rest {
             [VERSION_ROW] => self.row = Some(decode(value)?),
@@ -228,11 +252,11 @@ impl Upgrade {
 }
 
 impl Action {
-    /// The first version at which this action may be proposed. A build that supports only older versions cannot decode the action
-    /// and would stop at its log entry.
+    /// The first version at which this action may be proposed. A build that supports only older
+    /// versions cannot decode the action and would stop at its log entry.
     pub fn since(&self) -> ClusterVersion {
-        // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers from `V10.max(action.since())` that the
-        // function never returns V8.
+        // Use a loop, not recursion: with full link-time optimisation, Rust 1.95 wrongly infers
+        // from `V10.max(action.since())` that the function never returns V8.
         let mut action = self;
         let mut least = OLDEST;
         while let Action::By { action: signed, .. } = action {
@@ -266,12 +290,16 @@ impl Action {
             | Action::AssignParts { .. }
             | Action::IdleReport { .. } => ClusterVersion::V12,
             Action::PoolRulesSet { patch, .. } if patch.needs_version_12() => ClusterVersion::V12,
-            Action::JobPatch { patch, .. } if patch.may_idle.is_some() || patch.faults.is_some() => {
+            Action::JobPatch { patch, .. }
+                if patch.may_idle.is_some() || patch.faults.is_some() =>
+            {
                 ClusterVersion::V12
             }
             Action::TrustTokenAdd { .. } => ClusterVersion::V12,
             Action::JobAdd { spec } if needs_12(spec) => ClusterVersion::V12,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_12(&job.spec)) => ClusterVersion::V12,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| needs_12(&job.spec)) => {
+                ClusterVersion::V12
+            }
             Action::ScheduleAdd { spec } if spec.job.notification.is_some() => ClusterVersion::V12,
             Action::ScheduleChange { change: ScheduleChange::Patch(patch), .. }
                 if patch.job.as_ref().is_some_and(|job| job.notification.is_some()) =>
@@ -280,19 +308,27 @@ impl Action {
             }
             Action::JobStart { .. } | Action::JobBegin { .. } => ClusterVersion::V11,
             Action::TasksAdd { tasks, .. } if has_process(tasks) => ClusterVersion::V11,
-            Action::ArrayAdd { array, .. } if array.task.spec.process.is_some() => ClusterVersion::V11,
+            Action::ArrayAdd { array, .. } if array.task.spec.process.is_some() => {
+                ClusterVersion::V11
+            }
             Action::JobsMake { jobs } if jobs.iter().any(|job| has_process(job.tasks.specs())) => {
                 ClusterVersion::V11
             }
             Action::JobPatch { patch, .. }
-                if patch.slurm.is_some() || patch.display_name.is_some() || patch.request.is_some() =>
+                if patch.slurm.is_some()
+                    || patch.display_name.is_some()
+                    || patch.request.is_some() =>
             {
                 ClusterVersion::V11
             }
             Action::JobAdd { spec } if is_new(spec) => ClusterVersion::V11,
-            Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => ClusterVersion::V11,
+            Action::JobsMake { jobs } if jobs.iter().any(|job| is_new(&job.spec)) => {
+                ClusterVersion::V11
+            }
             Action::ApplicationChange { change: PackageChange::Make, .. }
-            | Action::NodeChange { change: NodeChange::Deallocate(_) | NodeChange::Start, .. }
+            | Action::NodeChange {
+                change: NodeChange::Deallocate(_) | NodeChange::Start, ..
+            }
             | Action::AccountKeys { .. }
             | Action::HostMaintain { .. }
             | Action::JobFollow { .. }
@@ -419,7 +455,8 @@ pub enum UpgradePlan {
     Newest,
     /// The cluster could be raised to this version, but upgrades are on hold.
     Held(ClusterVersion),
-    /// The upgrade waits until the coordinators in `until` support `to`. Each comes with its supported range (`None` if not reported).
+    /// The upgrade waits until the coordinators in `until` support `to`. Each comes with its
+    /// supported range (`None` if not reported).
     Waits {
         to: ClusterVersion,
         until: Vec<(String, Option<SupportedVersions>)>,
@@ -430,8 +467,9 @@ pub enum UpgradePlan {
     },
 }
 
-/// Decides whether the cluster version can be raised. `said` holds the version ranges that the coordinators have just reported.
-/// `current` is `None` until the cluster has recorded its first version.
+/// Decides whether the cluster version can be raised. `said` holds the version ranges that the
+/// coordinators have just reported. `current` is `None` until the cluster has recorded its first
+/// version.
 pub fn prospect<'a>(
     current: Option<ClusterVersion>,
     is_held: bool,
@@ -449,8 +487,10 @@ pub fn prospect<'a>(
         return UpgradePlan::Newest;
     }
     let is_complete = all.iter().all(|(_, supported)| supported.is_some());
-    if !is_complete || Some(common) <= current || told().any(|supported| supported.oldest > common) {
-        let lacks = |supported: &Option<SupportedVersions>| supported.is_none_or(|it| !it.includes(wanted));
+    if !is_complete || Some(common) <= current || told().any(|supported| supported.oldest > common)
+    {
+        let lacks =
+            |supported: &Option<SupportedVersions>| supported.is_none_or(|it| !it.includes(wanted));
         let until = all.iter().filter(|(_, supported)| lacks(supported));
         let until = until.map(|(peer, supported)| ((*peer).to_owned(), *supported)).collect();
         return UpgradePlan::Waits { to: wanted, until };
@@ -497,7 +537,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine never proposes such an action.
+    /// Refuses an action that needs a newer cluster version. This is only a safeguard: the engine
+    /// never proposes such an action.
     pub(super) fn check_since(&self, action: &Action) -> Result<(), Refusal> {
         let since = action.since();
         let version = self.version();
@@ -518,16 +559,21 @@ impl Cluster {
             return Ok(Outcome::Done);
         }
         if let Some(since) = self.upgrade.held_since {
-            let detail =
-                format!("version {} is held since {since}; see `lote upgrade release`", self.version());
+            let detail = format!(
+                "version {} is held since {since}; see `lote upgrade release`",
+                self.version()
+            );
             return Err(refuse(Code::VersionHeld, detail));
         }
-        // Check every current coordinator: one may have joined, or changed its build, since the reports (`witnesses`) were collected.
+        // Check every current coordinator: one may have joined, or changed its build, since the
+        // reports (`witnesses`) were collected.
         for member in self.coordinators() {
             let witness = witnesses.iter().find(|witness| witness.peer == member.peer);
             if !witness.is_some_and(|witness| witness.supported.includes(to)) {
-                let detail =
-                    format!("coordinator `{}` has not said that it supports version {to}", member.name);
+                let detail = format!(
+                    "coordinator `{}` has not said that it supports version {to}",
+                    member.name
+                );
                 return Err(refuse(Code::VersionNotSupported, detail));
             }
         }

@@ -1,4 +1,5 @@
-//! Applies the access rules ([`crate::auth::rights`]) to Batch requests, whichever interface they arrive through.
+//! Applies the access rules ([`crate::auth::rights`]) to Batch requests, whichever interface they
+//! arrive through.
 
 use super::call::Call;
 use super::errors::{Code, Error};
@@ -29,7 +30,11 @@ impl AccessProperties {
         if others.as_str().is_empty() {
             return AccessProperties { priority, ..AccessProperties::default() };
         }
-        AccessProperties { owner: job.owner(), is_shared: others.get(SHARE).unwrap_or(false), priority }
+        AccessProperties {
+            owner: job.owner(),
+            is_shared: others.get(SHARE).unwrap_or(false),
+            priority,
+        }
     }
 
     pub fn of_job(cluster: &Cluster, account: AccountId, id: &str) -> Option<AccessProperties> {
@@ -37,23 +42,35 @@ impl AccessProperties {
         Some(AccessProperties::of(&job.spec))
     }
 
-    pub fn of_schedule(cluster: &Cluster, account: AccountId, id: &str) -> Option<AccessProperties> {
-        let schedule = cluster.schedule(cluster.schedule_by_id(account, &ScheduleId::new(id).ok()?)?)?;
+    pub fn of_schedule(
+        cluster: &Cluster,
+        account: AccountId,
+        id: &str,
+    ) -> Option<AccessProperties> {
+        let schedule =
+            cluster.schedule(cluster.schedule_by_id(account, &ScheduleId::new(id).ok()?)?)?;
         Some(AccessProperties::of(&schedule.spec.job))
     }
 }
 
 /// Refuses the request unless `who` has `right` on the job, schedule or cluster.
-pub fn check(who: &Who, right: Right, thing: Thing, subject: &AccessProperties) -> Result<(), Error> {
+pub fn check(
+    who: &Who,
+    right: Right,
+    thing: Thing,
+    subject: &AccessProperties,
+) -> Result<(), Error> {
     let owner = subject.owner.as_ref();
     if may(who, right, owner, subject.is_shared) {
         Ok(())
     } else {
-        Err(Error::new(Code::InsufficientAccountPermissions).because(refusal(who, right, thing, owner)))
+        Err(Error::new(Code::InsufficientAccountPermissions)
+            .because(refusal(who, right, thing, owner)))
     }
 }
 
-/// Requires the `Operate` right to give a job an auto pool, or to raise its priority above both its current value and the default of 0.
+/// Requires the `Operate` right to give a job an auto pool, or to raise its priority above both its
+/// current value and the default of 0.
 pub fn check_job(
     who: &Who,
     subject: &AccessProperties,
@@ -68,7 +85,8 @@ pub fn check_job(
     }
 }
 
-/// Checks that the caller may create this job. If the caller is a named user, makes that user the job's owner.
+/// Checks that the caller may create this job. If the caller is a named user, makes that user the
+/// job's owner.
 pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
     check_job(who, &AccessProperties::default(), Some(spec.priority), spec.auto_pool.is_some())?;
     if let Who::Person(person) = who {
@@ -77,7 +95,8 @@ pub fn take(who: &Who, spec: &mut JobSpec) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that the caller may give a schedule this job. The owner is stored in the job that is replaced, so it is copied over.
+/// Checks that the caller may give a schedule this job. The owner is stored in the job that is
+/// replaced, so it is copied over.
 pub fn keep_owner(who: &Who, schedule: &AccessProperties, job: &mut JobSpec) -> Result<(), Error> {
     check_job(who, schedule, Some(job.priority), job.auto_pool.is_some())?;
     job.set_owner(schedule.owner.as_ref());
@@ -89,8 +108,10 @@ impl Caller {
     pub fn may_read(&self, cluster: &Cluster, id: &str) -> bool {
         let who = self.who(cluster);
         let subject = || AccessProperties::of_job(cluster, self.account, id).unwrap_or_default();
-        // Only named users can be refused; skip the lookup for other callers, since lists call this for every job.
-        !matches!(who, Who::Person(_)) || check(&who, Right::Read, Thing::Job(id), &subject()).is_ok()
+        // Only named users can be refused; skip the lookup for other callers, since lists call this
+        // for every job.
+        !matches!(who, Who::Person(_))
+            || check(&who, Right::Read, Thing::Job(id), &subject()).is_ok()
     }
 
     pub fn person_name(&self) -> Option<&str> {
@@ -102,7 +123,8 @@ impl Caller {
         may(&self.who(cluster), Right::Operate, None, false)
     }
 
-    /// The caller's identity for access checks. A task that acts on its own job counts as the job's owner.
+    /// The caller's identity for access checks. A task that acts on its own job counts as the job's
+    /// owner.
     pub fn who(&self, cluster: &Cluster) -> Who {
         let of_task = match self.rights {
             Rights::Job(job) => cluster.exact_owner(job),
@@ -116,7 +138,8 @@ impl Caller {
     }
 }
 
-/// Checks the caller's right to a job. An unknown job is looked up again, as it may have just been created at another coordinator.
+/// Checks the caller's right to a job. An unknown job is looked up again, as it may have just been
+/// created at another coordinator.
 pub async fn judge_job(
     api: &BatchApi,
     (who, account): (&Who, AccountId),
@@ -127,8 +150,9 @@ pub async fn judge_job(
     check_found(who, right, Thing::Job(id), found(api, look).await?)
 }
 
-/// As [`check`], for a job or schedule that may be missing. If it is missing, the account counts as its owner: a caller who would have the
-/// right continues to the handler, and any other caller gets "not found".
+/// As [`check`], for a job or schedule that may be missing. If it is missing, the account counts as
+/// its owner: a caller who would have the right continues to the handler, and any other caller gets
+/// "not found".
 pub fn check_found(
     who: &Who,
     right: Right,
@@ -145,7 +169,8 @@ pub fn check_found(
     }
 }
 
-/// Looks up a job's or schedule's access properties; on a miss, catches up with the leader and tries again.
+/// Looks up a job's or schedule's access properties; on a miss, catches up with the leader and
+/// tries again.
 async fn found(
     api: &BatchApi,
     look: impl Fn(&Cluster) -> Option<AccessProperties>,
@@ -165,7 +190,8 @@ impl Call<'_> {
         let who = (&self.who, self.account);
         self.subject = match operation.is_about() {
             Some(Owned::Schedule) => {
-                let look = |cluster: &Cluster| AccessProperties::of_schedule(cluster, self.account, &id);
+                let look =
+                    |cluster: &Cluster| AccessProperties::of_schedule(cluster, self.account, &id);
                 check_found(&self.who, right, Thing::Schedule(&id), found(self.api, look).await?)?
             }
             // In these two cases the job's owner does not matter.
@@ -182,7 +208,8 @@ impl Call<'_> {
         check(&self.who, right, Thing::Cluster, &AccessProperties::default())
     }
 
-    /// Selects the JSON properties to return for a job, a schedule or their tasks. A caller without read access gets only `outline`.
+    /// Selects the JSON properties to return for a job, a schedule or their tasks. A caller without
+    /// read access gets only `outline`.
     pub fn select(&self, subject: &AccessProperties, outline: &[&str]) -> Option<Select> {
         let wanted = self.query.select();
         if self.may_read(subject) { wanted } else { Some(Select::among(wanted.as_ref(), outline)) }

@@ -1,4 +1,5 @@
-//! Writes records as response JSON: with exact names and values, defaults filled in, and absent properties omitted.
+//! Writes records as response JSON: with exact names and values, defaults filled in, and absent
+//! properties omitted.
 
 pub mod file;
 pub mod job;
@@ -15,8 +16,8 @@ use super::json::Object;
 pub(crate) use super::json::name_value;
 use super::requests::container::shown;
 use lote_shared::model::{
-    AutoUserScope, Container, ElevationLevel, EnvironmentSetting, FailureCategory, FailureInfo, MetadataItem,
-    PackageReference, ResourceFile, ResourceSource, TaskResult, UserIdentity,
+    AutoUserScope, Container, ElevationLevel, EnvironmentSetting, FailureCategory, FailureInfo,
+    MetadataItem, PackageReference, ResourceFile, ResourceSource, TaskResult, UserIdentity,
 };
 use lote_shared::spec::StartTask;
 
@@ -36,7 +37,9 @@ fn environment(object: &mut Object, name: &str, settings: &[EnvironmentSetting])
 
 fn user_identity(object: &mut Object, identity: &UserIdentity) {
     object.object("userIdentity", |object| match identity {
-        UserIdentity::UserName(name) | UserIdentity::NoAccount(name) => object.text("username", name),
+        UserIdentity::UserName(name) | UserIdentity::NoAccount(name) => {
+            object.text("username", name)
+        }
         UserIdentity::Account(account) => object.text("username", &account.name),
         UserIdentity::Person(person) => object.text("username", &person.name),
         UserIdentity::AutoUser { scope, elevation } => object.object("autoUser", |object| {
@@ -67,7 +70,8 @@ fn by_identity(object: &mut Object, name: &str, url: &str) {
     }
 }
 
-/// Writes `containerSettings` for a start, job preparation or job release task. Other tasks store theirs as raw JSON (`others`).
+/// Writes `containerSettings` for a start, job preparation or job release task. Other tasks store
+/// theirs as raw JSON (`others`).
 fn container(object: &mut Object, container: Option<&Container>) {
     if let Some(container) = container {
         object.echo(&serde_json::json!({ "containerSettings": shown(container) }).to_string());
@@ -119,8 +123,14 @@ fn start_task(object: &mut Object, task: &StartTask) {
     });
 }
 
-/// Writes `containerInfo`, with the state names of container runtimes. The error of a container also appears in `failureInfo`.
-fn container_info(object: &mut Object, id: Option<&str>, is_over: bool, failure: Option<&FailureInfo>) {
+/// Writes `containerInfo`, with the state names of container runtimes. The error of a container
+/// also appears in `failureInfo`.
+fn container_info(
+    object: &mut Object,
+    id: Option<&str>,
+    is_over: bool,
+    failure: Option<&FailureInfo>,
+) {
     let error = failure.filter(|failure| failure.code.starts_with("Container"));
     if id.is_some() || error.is_some() {
         object.object("containerInfo", |object| {

@@ -1,4 +1,5 @@
-//! An authenticated and routed request: its query parameters, its conditional headers, and its access to the engine.
+//! An authenticated and routed request: its query parameters, its conditional headers, and its
+//! access to the engine.
 
 use super::BatchApi;
 use super::access::AccessProperties;
@@ -13,7 +14,8 @@ use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use lote_shared::model::{AccountId, Timestamp};
 
-/// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so one superset serves them all.
+/// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
+/// one superset serves them all.
 pub const VERSIONS: [&str; 16] = [
     "2018-03-01.6.1",
     "2018-08-01.7.0",
@@ -67,16 +69,24 @@ impl Query {
         let refused = |code, reason: String| Err(Error::query(code, "maxresults", text, reason));
         match text.trim().parse::<i64>().map(usize::try_from) {
             Ok(Ok(number)) if (1..=most).contains(&number) => Ok(number),
-            Ok(_) => refused(Code::OutOfRangeQueryParameterValue, format!("it must be from 1 to {most}")),
+            Ok(_) => {
+                refused(Code::OutOfRangeQueryParameterValue, format!("it must be from 1 to {most}"))
+            }
             Err(_) => refused(Code::InvalidQueryParameterValue, "it is not a number".into()),
         }
     }
 
-    /// `timeOut`, the client's time limit for the request in seconds. Capped at `most`, which is also the default.
+    /// `timeOut`, the client's time limit for the request in seconds. Capped at `most`, which is
+    /// also the default.
     pub fn time_out(&self, most: u64) -> Result<u64, Error> {
         let Some(text) = self.get("timeOut") else { return Ok(most) };
         let refused = |_| {
-            Error::query(Code::InvalidQueryParameterValue, "timeOut", text, "it is not a number of seconds")
+            Error::query(
+                Code::InvalidQueryParameterValue,
+                "timeOut",
+                text,
+                "it is not a number of seconds",
+            )
         };
         text.trim()
             .parse::<u64>()
@@ -138,11 +148,13 @@ impl Query {
 /// Reads the conditional headers.
 pub fn condition(headers: &HeaderMap) -> Result<Condition, Error> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let tags = |name: &str| text(name).map(|text| text.split(',').map(bare_tag).collect::<Vec<_>>());
+    let tags =
+        |name: &str| text(name).map(|text| text.split(',').map(bare_tag).collect::<Vec<_>>());
     let date = |name: &str| {
         let read = |text: &str| {
-            let refused =
-                Error::new(Code::InvalidHeaderValue).with("HeaderName", name).with("HeaderValue", text);
+            let refused = Error::new(Code::InvalidHeaderValue)
+                .with("HeaderName", name)
+                .with("HeaderValue", text);
             Timestamp::parse(text).ok_or(refused)
         };
         text(name).map(read).transpose()
@@ -178,7 +190,8 @@ pub struct Call<'a> {
     pub api: &'a BatchApi,
     pub account: AccountId,
     pub who: Who,
-    /// Access properties of the job or schedule that the request addresses. Set by the access check.
+    /// Access properties of the job or schedule that the request addresses. Set by the access
+    /// check.
     pub subject: AccessProperties,
     /// Scheme, host and port as the client used them, and the prefix of the path, if any.
     pub base: String,
@@ -230,7 +243,10 @@ mod tests {
     fn versions_are_mandatory_and_known() {
         assert_eq!(Query::parse("api-version=2025-06-01").version(), Ok("2025-06-01"));
         assert_eq!(Query::parse("API-VERSION=2024-02-01.19.0").version(), Ok("2024-02-01.19.0"));
-        assert_eq!(Query::parse("a=b").version().unwrap_err().code, Code::MissingRequiredQueryParameter);
+        assert_eq!(
+            Query::parse("a=b").version().unwrap_err().code,
+            Code::MissingRequiredQueryParameter
+        );
         assert_eq!(
             Query::parse("api-version=").version().unwrap_err().code,
             Code::MissingRequiredQueryParameter
@@ -287,7 +303,10 @@ mod tests {
         assert_eq!(tags(read(&[("if-match", "W/\"a\", *")]).unwrap()), ["a", "*"]);
         let date = read(&[("if-modified-since", "Tue, 15 Jul 2025 12:00:00 GMT")]).unwrap();
         assert_eq!(date.if_modified_since, Timestamp::parse("2025-07-15T12:00:00Z"));
-        assert_eq!(read(&[("if-modified-since", "then")]).unwrap_err().code, Code::InvalidHeaderValue);
+        assert_eq!(
+            read(&[("if-modified-since", "then")]).unwrap_err().code,
+            Code::InvalidHeaderValue
+        );
         let both = read(&[("if-match", "*"), ("if-none-match", "*")]);
         assert_eq!(both.unwrap_err().code, Code::MultipleConditionHeadersNotSupported);
         assert_eq!(read(&[]), Ok(Condition::default()));

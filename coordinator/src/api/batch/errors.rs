@@ -11,7 +11,8 @@ pub use lote_api::errors::Code;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     pub code: Code,
-    /// The HTTP status. It differs from the code's default only when a read's condition is not met (304).
+    /// The HTTP status. It differs from the code's default only when a read's condition is not met
+    /// (304).
     pub status: u16,
     /// Details that follow the code's standard sentence; may be empty.
     pub detail: String,
@@ -54,7 +55,8 @@ impl Error {
         Error::new(Code::MissingRequiredProperty).with("PropertyName", name)
     }
 
-    /// The error for an unimplemented property that would change how tasks run. Such a property is never silently ignored.
+    /// The error for an unimplemented property that would change how tasks run. Such a property is
+    /// never silently ignored.
     pub fn not_built(name: &str) -> Error {
         Error::new(Code::NotImplemented)
             .because(format!("The property `{name}` is not implemented by this service."))
@@ -74,7 +76,8 @@ impl Error {
         Error { status: 304, ..Error::new(Code::ConditionNotMet) }
     }
 
-    /// Seconds for `Retry-After`. Set only where a retry is wanted, because some clients retry every response with this header.
+    /// Seconds for `Retry-After`. Set only where a retry is wanted, because some clients retry
+    /// every response with this header.
     pub fn retry_after_s(&self) -> Option<u32> {
         match self.code {
             Code::ServerBusy => Some(1),
@@ -131,7 +134,8 @@ impl Error {
     }
 }
 
-/// Truncates a value for an error message: the reader only needs to recognise it, and it could be a megabyte long.
+/// Truncates a value for an error message: the reader only needs to recognise it, and it could be a
+/// megabyte long.
 fn shortened(value: &str) -> String {
     const SHOWN_MAX: usize = 256;
     if value.chars().count() <= SHOWN_MAX {
@@ -149,10 +153,13 @@ impl From<Code> for Error {
 impl From<Unavailable> for Error {
     fn from(error: Unavailable) -> Error {
         match error {
-            Unavailable::Busy | Unavailable::Full(_) | Unavailable::NoQuorum | Unavailable::NotYet { .. } => {
-                Error::new(Code::ServerBusy).because(error.to_string())
+            Unavailable::Busy
+            | Unavailable::Full(_)
+            | Unavailable::NoQuorum
+            | Unavailable::NotYet { .. } => Error::new(Code::ServerBusy).because(error.to_string()),
+            Unavailable::TooLarge { .. } => {
+                Error::new(Code::RequestBodyTooLarge).because(error.to_string())
             }
-            Unavailable::TooLarge { .. } => Error::new(Code::RequestBodyTooLarge).because(error.to_string()),
         }
     }
 }
@@ -208,7 +215,9 @@ pub fn code_of(code: RefusalCode) -> Code {
         RefusalCode::TaskNotCompleted => Code::TaskNotCompleted,
         RefusalCode::TaskDependenciesNotSpecifiedOnJob => Code::TaskDependenciesNotSpecifiedOnJob,
         RefusalCode::ApplicationNotFound => Code::ApplicationNotFound,
-        RefusalCode::InvalidApplicationPackageReferences => Code::InvalidApplicationPackageReferences,
+        RefusalCode::InvalidApplicationPackageReferences => {
+            Code::InvalidApplicationPackageReferences
+        }
         RefusalCode::TaskIdSameAsJobPreparationTask => Code::TaskIdSameAsJobPreparationTask,
         RefusalCode::TaskIdSameAsJobReleaseTask => Code::TaskIdSameAsJobReleaseTask,
         RefusalCode::JobScheduleNotFound => Code::JobScheduleNotFound,
@@ -228,7 +237,8 @@ pub fn code_of(code: RefusalCode) -> Code {
         RefusalCode::PersonalLimitReached => Code::InsufficientAccountPermissions,
         RefusalCode::PoolQuotaReached => Code::PoolQuotaReached,
         RefusalCode::ActiveJobAndScheduleQuotaReached => Code::ActiveJobAndScheduleQuotaReached,
-        // These refusals concern blobs, hosts and members, so on this interface they indicate a bug in Lote.
+        // These refusals concern blobs, hosts and members, so on this interface they indicate a bug
+        // in Lote.
         RefusalCode::Fenced
         | RefusalCode::ContainerNotFound
         | RefusalCode::ContainerAlreadyExists
@@ -267,7 +277,8 @@ mod tests {
                 assert_eq!(code.status(), 404, "{name}");
                 assert_eq!(sentence, format!("The specified {} does not exist.", words(thing)));
             }
-            if let Some(thing) = name.strip_suffix("Exists").filter(|thing| !thing.contains("With")) {
+            if let Some(thing) = name.strip_suffix("Exists").filter(|thing| !thing.contains("With"))
+            {
                 assert_eq!(code.status(), 409, "{name}");
                 assert_eq!(sentence, format!("The specified {} already exists.", words(thing)));
             }

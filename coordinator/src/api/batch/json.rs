@@ -1,9 +1,10 @@
-//! Writes response JSON directly into a buffer, without an intermediate tree. Omits absent values and empty lists, and applies `$select`
-//! while it writes.
+//! Writes response JSON directly into a buffer, without an intermediate tree. Omits absent values
+//! and empty lists, and applies `$select` while it writes.
 
 use lote_shared::model::{Span, Timestamp};
 
-/// The top-level properties that a client selected. An `Option<Select>` of `None` selects all properties.
+/// The top-level properties that a client selected. An `Option<Select>` of `None` selects all
+/// properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Select(Vec<String>);
 
@@ -188,12 +189,14 @@ impl Object<'_> {
         }
     }
 
-    /// Copies all properties of a JSON object that was stored as text. Writes nothing if the text is not a JSON object.
+    /// Copies all properties of a JSON object that was stored as text. Writes nothing if the text
+    /// is not a JSON object.
     pub fn echo(&mut self, text: &str) {
         if text.is_empty() {
             return;
         }
-        let Ok(members) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(text) else {
+        let Ok(members) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(text)
+        else {
             return;
         };
         for (name, value) in &members {

@@ -1,22 +1,22 @@
 //! State lookups for responses. They run under the read lock and copy at most one page.
 //!
-//! Lists are read in batches. A batch ends when it has enough items or when its time under the lock ([`Turn`]) is used up, so a filter that
-//! matches few records never holds the lock for long.
+//! Lists are read in batches. A batch ends when it has enough items or when its time under the lock
+//! ([`Turn`]) is used up, so a filter that matches few records never holds the lock for long.
 
 use super::errors::{Code, Error};
 use super::views::{
-    ChoreView, JobView, LastNode, NodeView, PoolView, PreparationStatusView, RecentView, ScheduleView, Stats,
-    SubtaskView, TaskView,
+    ChoreView, JobView, LastNode, NodeView, PoolView, PreparationStatusView, RecentView,
+    ScheduleView, Stats, SubtaskView, TaskView,
 };
 use crate::api::odata::{Filter, Value};
 use crate::engine::{Engine, Turn};
 use crate::state::{
-    ApplicationRecord, ChorePlace, ChoreRecord, Cluster, JobRecord, NodeRecord, PoolRecord, ScheduleRecord,
-    SubtaskRecord, TaskRecord, Times,
+    ApplicationRecord, ChorePlace, ChoreRecord, Cluster, JobRecord, NodeRecord, PoolRecord,
+    ScheduleRecord, SubtaskRecord, TaskRecord, Times,
 };
 use lote_shared::model::{
-    AccountId, ApplicationId, AttemptRef, JobId, JobKey, NodeKey, PoolId, PoolKey, ScheduleId, ScheduleKey,
-    TaskId, Timestamp, Usage,
+    AccountId, ApplicationId, AttemptRef, JobId, JobKey, NodeKey, PoolId, PoolKey, ScheduleId,
+    ScheduleKey, TaskId, Timestamp, Usage,
 };
 use lote_shared::protocol::files::LOGINS_LABEL;
 use lote_shared::versions::host::is_first_release;
@@ -37,7 +37,8 @@ impl<T> Slice<T> {
     }
 }
 
-/// Collects records that pass the filter, until there are `most` items or the time allowed under the read lock is used up.
+/// Collects records that pass the filter, until there are `most` items or the time allowed under
+/// the read lock is used up.
 pub fn slice<R, T>(
     records: impl Iterator<Item = R>,
     most: usize,
@@ -66,7 +67,11 @@ pub fn account(cluster: &Cluster, name: &str) -> Option<(AccountId, Vec<Vec<u8>>
     Some((id, record.keys.clone()))
 }
 
-pub fn pool_record<'c>(cluster: &'c Cluster, account: AccountId, id: &str) -> Result<&'c PoolRecord, Error> {
+pub fn pool_record<'c>(
+    cluster: &'c Cluster,
+    account: AccountId,
+    id: &str,
+) -> Result<&'c PoolRecord, Error> {
     // An invalid id is reported as not found.
     let id = PoolId::new(id).map_err(|_| Code::PoolNotFound)?;
     Ok(cluster.pool_by_id(account, &id).ok_or(Code::PoolNotFound)?)
@@ -95,9 +100,9 @@ fn pool_member<'a>(cluster: &Cluster, record: &'a PoolRecord, path: &str) -> Val
         "allocationStateTransitionTime" => Value::Time(record.allocation_changed),
         "creationTime" => Value::Time(record.created),
         "lastModified" => Value::Time(record.version.modified),
-        "enableAutoScale" => {
-            Value::Boolean(cluster.pool_scaling(record.key).is_some_and(|scaling| scaling.settings.is_some()))
-        }
+        "enableAutoScale" => Value::Boolean(
+            cluster.pool_scaling(record.key).is_some_and(|scaling| scaling.settings.is_some()),
+        ),
         "vmSize" => Value::Text(&record.spec.vm_size),
         "enableInterNodeCommunication" => Value::Boolean(record.spec.inter_node_communication),
         _ => Value::Absent,
@@ -116,21 +121,38 @@ pub fn applications(
     after: Option<&str>,
     most: usize,
 ) -> Result<Slice<ApplicationRecord>, Error> {
-    let after = after.map(|text| ApplicationId::new(text).map_err(|_| foreign_token())).transpose()?;
-    let rest =
-        cluster.applications(account).filter(|record| after.as_ref().is_none_or(|after| record.id > *after));
+    let after =
+        after.map(|text| ApplicationId::new(text).map_err(|_| foreign_token())).transpose()?;
+    let rest = cluster
+        .applications(account)
+        .filter(|record| after.as_ref().is_none_or(|after| record.id > *after));
     let usable = rest.filter(|record| !record.packages.is_empty());
-    Ok(slice(usable, most, |_| true, |record| record.id.to_string(), |record| Some((*record).clone())))
+    Ok(slice(
+        usable,
+        most,
+        |_| true,
+        |record| record.id.to_string(),
+        |record| Some((*record).clone()),
+    ))
 }
 
-pub fn application(cluster: &Cluster, account: AccountId, id: &str) -> Result<ApplicationRecord, Error> {
+pub fn application(
+    cluster: &Cluster,
+    account: AccountId,
+    id: &str,
+) -> Result<ApplicationRecord, Error> {
     let id = ApplicationId::new(id).map_err(|_| Code::ApplicationNotFound)?;
     let record = cluster.application(account, &id).filter(|record| !record.packages.is_empty());
     Ok(record.cloned().ok_or(Code::ApplicationNotFound)?)
 }
 
 fn foreign_token() -> Error {
-    Error::query(Code::InvalidQueryParameterValue, "$skiptoken", "", "it was not made by this service")
+    Error::query(
+        Code::InvalidQueryParameterValue,
+        "$skiptoken",
+        "",
+        "it was not made by this service",
+    )
 }
 
 /// Lists pools in the order of creation.
@@ -145,7 +167,11 @@ pub fn pools(
     Ok(slice(
         cluster.pools(account, after),
         most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| pool_member(cluster, record, path))),
+        |record| {
+            filter.is_none_or(|filter| {
+                filter.matches(&|path: &str| pool_member(cluster, record, path))
+            })
+        },
         |record| record.key.to_string(),
         |record| Some(pool_view(cluster, record)),
     ))
@@ -226,7 +252,12 @@ fn ip_address(address: &str) -> String {
     }
 }
 
-pub fn node(cluster: &Cluster, account: AccountId, pool: &str, id: &str) -> Result<NodeView, Error> {
+pub fn node(
+    cluster: &Cluster,
+    account: AccountId,
+    pool: &str,
+    id: &str,
+) -> Result<NodeView, Error> {
     let (pool, record) = node_record(cluster, account, pool, id)?;
     Ok(node_view(cluster, pool, record))
 }
@@ -267,13 +298,19 @@ pub fn nodes(
     Ok(slice(
         cluster.nodes_of(pool.key, after),
         most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| node_member(record, path))),
+        |record| {
+            filter.is_none_or(|filter| filter.matches(&|path: &str| node_member(record, path)))
+        },
         |record| format!("{}/{}", record.allocated.0, record.id),
         |record| Some(node_view(cluster, pool, record)),
     ))
 }
 
-pub fn job_record<'c>(cluster: &'c Cluster, account: AccountId, id: &str) -> Result<&'c JobRecord, Error> {
+pub fn job_record<'c>(
+    cluster: &'c Cluster,
+    account: AccountId,
+    id: &str,
+) -> Result<&'c JobRecord, Error> {
     let id = JobId::new(id).map_err(|_| Code::JobNotFound)?;
     Ok(cluster.job_by_id(account, &id).ok_or(Code::JobNotFound)?)
 }
@@ -378,7 +415,8 @@ pub fn jobs_of_schedule(
     filter: Option<&Filter>,
 ) -> Result<Slice<JobView>, Error> {
     let key = self::schedule(cluster, account, schedule)?.record.key;
-    let after = after.map(|text| text.parse().map(JobKey).map_err(|_| foreign_token())).transpose()?;
+    let after =
+        after.map(|text| text.parse().map(JobKey).map_err(|_| foreign_token())).transpose()?;
     Ok(slice(
         cluster.jobs_of_schedule(key, after),
         most,
@@ -400,17 +438,19 @@ pub fn prepared(
     let job = job_record(cluster, account, id)?;
     let preparation = job.spec.preparation.as_ref().ok_or(Code::JobPreparationTaskNotSpecified)?;
     let release = job.spec.release.as_ref();
-    let after = after.map(|text| text.parse().map(NodeKey).map_err(|_| foreign_token())).transpose()?;
+    let after =
+        after.map(|text| text.parse().map(NodeKey).map_err(|_| foreign_token())).transpose()?;
     let view = |record: &ChoreRecord, task: &TaskId| ChoreView {
         record: record.clone(),
         task: task.clone(),
         container: container(cluster, record.attempt_ref()),
     };
-    let all = cluster.prepared_nodes(job.key, after).map(|(prepared, released)| PreparationStatusView {
-        job: job.id.clone(),
-        preparation: view(prepared, &preparation.spec.id),
-        release: released.zip(release).map(|(record, task)| view(record, &task.spec.id)),
-    });
+    let all =
+        cluster.prepared_nodes(job.key, after).map(|(prepared, released)| PreparationStatusView {
+            job: job.id.clone(),
+            preparation: view(prepared, &preparation.spec.id),
+            release: released.zip(release).map(|(record, task)| view(record, &task.spec.id)),
+        });
     Ok(slice(
         all,
         most,
@@ -432,7 +472,9 @@ fn prepared_member<'a>(prepared: &'a PreparationStatusView, path: &str) -> Value
     match (member, chore) {
         ("poolId", None) => Value::Text(record.pool.as_str()),
         ("nodeId", None) => Value::Text(&record.node_id),
-        ("state", Some(chore)) => Value::Text(if chore.is_open() { "running" } else { "completed" }),
+        ("state", Some(chore)) => {
+            Value::Text(if chore.is_open() { "running" } else { "completed" })
+        }
         ("startTime", Some(chore)) => Value::Time(chore.started.unwrap_or(chore.given)),
         ("endTime", Some(chore)) => Value::time(chore.ended),
         ("exitCode", Some(chore)) => Value::number(chore.exit_code),
@@ -500,7 +542,9 @@ pub fn schedules(
     Ok(slice(
         cluster.schedules(account, after.as_ref()),
         most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| schedule_member(record, path))),
+        |record| {
+            filter.is_none_or(|filter| filter.matches(&|path: &str| schedule_member(record, path)))
+        },
         |record| record.id.to_string(),
         |record| schedule_view(cluster, record.key),
     ))
@@ -526,7 +570,8 @@ fn container(cluster: &Cluster, attempt: AttemptRef) -> Option<String> {
     cluster.container_of(attempt).map(str::to_owned)
 }
 
-/// The node where the task's latest attempt runs or ran; `None` if the task never started, even if it was assigned to a node.
+/// The node where the task's latest attempt runs or ran; `None` if the task never started, even if
+/// it was assigned to a node.
 fn task_place(cluster: &Cluster, record: &TaskRecord) -> Option<LastNode> {
     record.started?;
     place(cluster, record.last_node?)
@@ -610,7 +655,8 @@ pub fn tasks(
     if filter.is_some_and(|filter| nothing_can_pass(job, filter)) {
         return Ok(Slice::empty());
     }
-    // Scan only unfinished tasks if the filter allows it: a job may have millions of completed tasks and few unfinished ones.
+    // Scan only unfinished tasks if the filter allows it: a job may have millions of completed
+    // tasks and few unfinished ones.
     let wants_open = filter
         .and_then(|filter| filter.pinned("state"))
         .is_some_and(|states| states.iter().all(|state| state.as_str() != "completed"));
@@ -619,7 +665,9 @@ pub fn tasks(
     Ok(slice(
         open.into_iter().flatten().chain(all.into_iter().flatten()),
         most,
-        |record| filter.is_none_or(|filter| filter.matches(&|path: &str| task_member(record, path))),
+        |record| {
+            filter.is_none_or(|filter| filter.matches(&|path: &str| task_member(record, path)))
+        },
         |record| record.id.to_string(),
         |record| Some(task_view(cluster, job, record)),
     ))

@@ -1,4 +1,5 @@
-//! Supports API versions before 2018-12-01.8.0, which call a resource file's `httpUrl` its `blobSource`.
+//! Supports API versions before 2018-12-01.8.0, which call a resource file's `httpUrl` its
+//! `blobSource`.
 
 use super::response::{Answer, Body};
 use bytes::Bytes;
@@ -60,7 +61,8 @@ mod tests {
         assert_eq!(json(&sent("2018-08-01.7.0")), json(new.as_bytes()));
         assert_eq!(sent("2018-12-01.8.0"), old);
         assert_eq!(read("2018-03-01.6.1", Bytes::from("no json")), "no json");
-        let Body::Json(body) = write("2018-03-01.6.1", Answer::json(200, new.into_bytes())).body else {
+        let Body::Json(body) = write("2018-03-01.6.1", Answer::json(200, new.into_bytes())).body
+        else {
             unreachable!("it was JSON");
         };
         assert_eq!(json(&body), json(old.as_bytes()));

@@ -1,4 +1,5 @@
-//! Maps a request to its operation and to the right that the caller needs. `operations.txt` lists all operations.
+//! Maps a request to its operation and to the right that the caller needs. `operations.txt` lists
+//! all operations.
 
 use crate::auth::percent_decode;
 use crate::auth::rights::Right;
@@ -19,7 +20,8 @@ macro_rules! operations {
                 match self { $(Operation::$operation => $name,)* }
             }
 
-            /// The right that the caller needs. Operations that need only [`Right::See`] omit the data that the caller may not read.
+            /// The right that the caller needs. Operations that need only [`Right::See`] omit the
+            /// data that the caller may not read.
             pub fn right(self) -> Right {
                 match self { $(Operation::$operation => Right::$right,)* }
             }
@@ -134,7 +136,8 @@ enum Segment {
     Rest,
 }
 
-/// The kinds of resources that have an owner. An operation's first path parameter names the resource.
+/// The kinds of resources that have an owner. An operation's first path parameter names the
+/// resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owned {
     Job,
@@ -163,7 +166,9 @@ pub enum Match {
 
 fn routes() -> &'static [Route] {
     static ROUTES: OnceLock<Vec<Route>> = OnceLock::new();
-    ROUTES.get_or_init(|| TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(read).collect())
+    ROUTES.get_or_init(|| {
+        TABLE.lines().filter(|line| !line.starts_with('#')).filter_map(read).collect()
+    })
 }
 
 fn read(line: &'static str) -> Option<Route> {
@@ -184,7 +189,8 @@ fn read(line: &'static str) -> Option<Route> {
     Some(Route { method, segments: segments.collect(), name, success, operation })
 }
 
-/// Finds the route for a method and a raw path. Splits the path at its slashes before decoding the parameters.
+/// Finds the route for a method and a raw path. Splits the path at its slashes before decoding the
+/// parameters.
 pub fn find(method: &str, raw_path: &str) -> Match {
     let Some(path) = raw_path.strip_prefix('/') else { return Match::Nothing };
     let given: Vec<&str> = path.split('/').collect();
@@ -218,7 +224,8 @@ fn parameters(segments: &[Segment], given: &[&str]) -> Option<Vec<String>> {
                 }
                 for wanted in ["thumbprintAlgorithm", "thumbprint"] {
                     let mut pairs = inner.split(',').filter_map(|pair| pair.split_once('='));
-                    let (_, value) = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
+                    let (_, value) =
+                        pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
                     parameters.push(percent_decode(value, false));
                 }
             }
@@ -271,9 +278,14 @@ mod tests {
 
     #[test]
     fn parameters_are_decoded_after_cutting() {
-        assert_eq!(found("GET", "/jobs/j%2D1/tasks/t"), ("Task_Get", vec!["j-1".into(), "t".into()]));
-        let file =
-            ("File_GetFromTask", vec!["j".to_owned(), "t".to_owned(), "wd/out dir/a+b.txt".to_owned()]);
+        assert_eq!(
+            found("GET", "/jobs/j%2D1/tasks/t"),
+            ("Task_Get", vec!["j-1".into(), "t".into()])
+        );
+        let file = (
+            "File_GetFromTask",
+            vec!["j".to_owned(), "t".to_owned(), "wd/out dir/a+b.txt".to_owned()],
+        );
         assert_eq!(found("GET", "/jobs/j/tasks/t/files/wd%2Fout%20dir%2Fa%2Bb.txt"), file);
         assert_eq!(found("GET", "/jobs/j/tasks/t/files/wd/out%20dir/a+b.txt"), file);
         assert_eq!(found("GET", "/jobs/j/tasks/t/files").0, "File_ListFromTask");

@@ -1,8 +1,8 @@
-//! Access control for the `/lote` routes, which the code calls "pages". Their requests are signed like Batch requests, but are not Batch
-//! operations.
+//! Access control for the `/lote` routes, which the code calls "pages". Their requests are signed
+//! like Batch requests, but are not Batch operations.
 //!
-//! A route is registered with its rule, and the middleware enforces the rule before the handler or any of its extractors runs. A handler
-//! that needs to know who calls takes a [`Caller`].
+//! A route is registered with its rule, and the middleware enforces the rule before the handler or
+//! any of its extractors runs. A handler that needs to know who calls takes a [`Caller`].
 
 use super::access::{self, AccessProperties};
 use super::errors::{Code, Error};
@@ -17,7 +17,9 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
 use actix_web::http::Method;
 use actix_web::middleware::{Next, from_fn};
-use actix_web::{FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web};
+use actix_web::{
+    FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web,
+};
 use futures::future::{LocalBoxFuture, Ready, ready};
 use lote_shared::model::Timestamp;
 
@@ -26,8 +28,8 @@ use lote_shared::model::Timestamp;
 pub enum For {
     /// Every authenticated caller, including a task with its job's token.
     Everyone,
-    /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the path names no job. Read-only access tokens
-    /// may call only the routes that read.
+    /// Callers with this right on the job named by `{job}` in the path, or on the cluster if the
+    /// path names no job. Read-only access tokens may call only the routes that read.
     May(Right),
     /// Holders of an account key. Used for the routes that create tokens and keys.
     KeyHolders,
@@ -56,13 +58,23 @@ impl Pages for web::ServiceConfig {
     }
 }
 
-/// Not generic, so that the middleware and the resource are compiled once instead of once for each handler.
-fn register_guarded(config: &mut web::ServiceConfig, who: For, method: Method, path: &str, route: Route) {
+/// Not generic, so that the middleware and the resource are compiled once instead of once for each
+/// handler.
+fn register_guarded(
+    config: &mut web::ServiceConfig,
+    who: For,
+    method: Method,
+    path: &str,
+    route: Route,
+) {
     let page = web::resource(path).guard(guard::Method(method));
-    config.service(page.wrap(from_fn(move |request, next| guard_page(who, request, next))).route(route));
+    config.service(
+        page.wrap(from_fn(move |request, next| guard_page(who, request, next))).route(route),
+    );
 }
 
-/// Middleware for these routes. It refuses callers whom the access rule excludes, and names the caller in the audit log.
+/// Middleware for these routes. It refuses callers whom the access rule excludes, and names the
+/// caller in the audit log.
 async fn guard_page(
     rule: For,
     mut request: ServiceRequest,
@@ -83,15 +95,17 @@ async fn guard_page(
                 drain(&mut request.take_payload()).await;
             }
             let base = base(request.request());
-            let stamp = response::Stamp { base: &base, request: request.request(), now: (api.clock)() };
+            let stamp =
+                response::Stamp { base: &base, request: request.request(), now: (api.clock)() };
             let refusal = stamp.refuse(&error);
             Ok(request.into_response(refusal))
         }
     }
 }
 
-/// Authenticates and authorizes a request. If the job in the path is unknown here, first catches up with the leader: another coordinator
-/// may have just created the job, and the access check needs the job.
+/// Authenticates and authorizes a request. If the job in the path is unknown here, first catches up
+/// with the leader: another coordinator may have just created the job, and the access check needs
+/// the job.
 async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Caller, Error> {
     let caller = super::caller(request, api).await?;
     let is_unknown = |id: String| {
@@ -104,7 +118,8 @@ async fn admit(request: &HttpRequest, api: &BatchApi, rule: For) -> Result<Calle
     Ok(caller)
 }
 
-/// Extracts the caller that the middleware admitted. Fails on a route that has no access rule, so that the route's handler does not run.
+/// Extracts the caller that the middleware admitted. Fails on a route that has no access rule, so
+/// that the route's handler does not run.
 impl FromRequest for Caller {
     type Error = actix_web::Error;
     type Future = Ready<Result<Caller, actix_web::Error>>;
@@ -140,7 +155,8 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
         _ => {}
     }
     let (who, subject) = api.engine.read(|cluster| {
-        let subject = job_of(request).and_then(|id| AccessProperties::of_job(cluster, caller.account, &id));
+        let subject =
+            job_of(request).and_then(|id| AccessProperties::of_job(cluster, caller.account, &id));
         (caller.who(cluster), subject)
     });
     match page {
@@ -154,8 +170,8 @@ fn judge(request: &HttpRequest, api: &BatchApi, page: For, caller: &Caller) -> R
     }
 }
 
-/// Whether the key or token of a request that was admitted at `then` has been revoked since. An expired token counts as revoked only
-/// once the account has deleted it.
+/// Whether the key or token of a request that was admitted at `then` has been revoked since. An
+/// expired token counts as revoked only once the account has deleted it.
 pub fn is_revoked(request: &HttpRequest, api: &BatchApi, then: Timestamp) -> bool {
     authenticate(request, api, then).is_err()
 }
@@ -171,7 +187,10 @@ impl<T: serde::de::DeserializeOwned + 'static> FromRequest for SignedJson<T> {
         let request = request.clone();
         let mut payload = payload.take();
         Box::pin(async move {
-            signed_json(&request, &mut payload).await.map(SignedJson).map_err(|error| refusal(&error))
+            signed_json(&request, &mut payload)
+                .await
+                .map(SignedJson)
+                .map_err(|error| refusal(&error))
         })
     }
 }

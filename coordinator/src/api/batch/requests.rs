@@ -1,8 +1,9 @@
 //! Converts request bodies into inputs of the state machine.
 //!
-//! [`super::schema`] first checks each body's syntax. A builder here then checks the values and creates the domain type. An unimplemented
-//! property is refused by name if it would change how tasks run. Properties that only a cloud could use are stored in [`Others`] and
-//! returned in responses.
+//! [`super::schema`] first checks each body's syntax. A builder here then checks the values and
+//! creates the domain type. An unimplemented property is refused by name if it would change how
+//! tasks run. Properties that only a cloud could use are stored in [`Others`] and returned in
+//! responses.
 
 pub mod autoscale;
 pub mod certificate;
@@ -53,7 +54,8 @@ fn json(bytes: &[u8]) -> Result<Value, Error> {
     })
 }
 
-/// The properties of a JSON object that passed schema validation: their types are correct, and nulls are removed.
+/// The properties of a JSON object that passed schema validation: their types are correct, and
+/// nulls are removed.
 #[derive(Debug)]
 pub struct Members {
     members: Map<String, Value>,
@@ -101,7 +103,9 @@ impl Members {
 
     /// Reads an integer in the range `least..=most`.
     pub fn within(&mut self, name: &str, least: i64, most: i64) -> Result<Option<i64>, Error> {
-        self.integer(name).map(|number| checks::within(&self.path, name, number, least..=most)).transpose()
+        self.integer(name)
+            .map(|number| checks::within(&self.path, name, number, least..=most))
+            .transpose()
     }
 
     pub fn boolean(&mut self, name: &str) -> Option<bool> {
@@ -149,7 +153,8 @@ impl Members {
         names.iter().for_each(|name| drop(self.members.remove(*name)));
     }
 
-    /// Refuses unimplemented properties, unless their value is `false`, an empty list or an empty object.
+    /// Refuses unimplemented properties, unless their value is `false`, an empty list or an empty
+    /// object.
     pub fn refuse_unbuilt(&mut self, names: &[&str]) -> Result<(), Error> {
         for name in names {
             let asks = match self.members.remove(*name) {
@@ -216,7 +221,8 @@ fn is_blank(value: &Value) -> bool {
     }
 }
 
-/// Secret properties. Responses never show them (`pools-and-nodes.md` §12.2), so they are not stored either.
+/// Secret properties. Responses never show them (`pools-and-nodes.md` §12.2), so they are not
+/// stored either.
 const SECRETS: [&str; 6] =
     ["password", "sshPrivateKey", "accountKey", "sasKey", "protectedSettings", "secretUrl"];
 

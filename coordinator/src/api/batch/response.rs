@@ -1,4 +1,5 @@
-//! Turns the results of handlers into HTTP responses: common headers, bodies of every kind, and errors (`batch-wire.md` §5, §6, §11).
+//! Turns the results of handlers into HTTP responses: common headers, bodies of every kind, and
+//! errors (`batch-wire.md` §5, §6, §11).
 
 use super::errors::Error;
 use super::json::Select;
@@ -60,7 +61,8 @@ impl Answer {
     /// Adds the `ETag` and `Last-Modified` headers.
     #[must_use]
     pub fn version(self, version: Version) -> Answer {
-        self.header("etag", version.etag_text()).header("last-modified", version.modified.to_http_date())
+        self.header("etag", version.etag_text())
+            .header("last-modified", version.modified.to_http_date())
     }
 }
 
@@ -112,11 +114,13 @@ impl Stamp<'_> {
     fn begin(&self, status: u16, request_id: &str) -> HttpResponseBuilder {
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut builder = HttpResponse::build(status);
-        builder.insert_header(("request-id", request_id)).insert_header(("dataserviceversion", "3.0"));
+        builder
+            .insert_header(("request-id", request_id))
+            .insert_header(("dataserviceversion", "3.0"));
         let headers = self.request.headers();
-        let wants_id = headers
-            .get("return-client-request-id")
-            .is_some_and(|value| value.to_str().is_ok_and(|text| text.trim().eq_ignore_ascii_case("true")));
+        let wants_id = headers.get("return-client-request-id").is_some_and(|value| {
+            value.to_str().is_ok_and(|text| text.trim().eq_ignore_ascii_case("true"))
+        });
         if let Some(id) = headers.get("client-request-id").filter(|_| wants_id) {
             builder.insert_header(("client-request-id", id.clone()));
         }

@@ -31,7 +31,8 @@ const PAGE_MAX: usize = 1_000;
 /// Time after which a page is returned with the items found so far.
 const PAGE_WAIT: Duration = Duration::from_secs(10);
 
-/// Checks the caller's rights and runs the operation. `success` is its HTTP status from the table of operations.
+/// Checks the caller's rights and runs the operation. `success` is its HTTP status from the table
+/// of operations.
 pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Result<Answer, Error> {
     call.judge(operation).await?;
     let call = &call;
@@ -112,11 +113,15 @@ pub async fn run(operation: Operation, mut call: Call<'_>, success: u16) -> Resu
         Operation::TaskRequeue => tasks::requeue(call).await,
         Operation::NodeFileDelete => files::delete(call, &files::of_node(call).await?).await,
         Operation::NodeFileGet => files::get(call, &files::of_node(call).await?).await,
-        Operation::NodeFileProperties => files::properties(call, &files::of_node(call).await?).await,
+        Operation::NodeFileProperties => {
+            files::properties(call, &files::of_node(call).await?).await
+        }
         Operation::NodeFileList => files::list(call, &files::of_node(call).await?).await,
         Operation::TaskFileDelete => files::delete(call, &files::of_task(call).await?).await,
         Operation::TaskFileGet => files::get(call, &files::of_task(call).await?).await,
-        Operation::TaskFileProperties => files::properties(call, &files::of_task(call).await?).await,
+        Operation::TaskFileProperties => {
+            files::properties(call, &files::of_task(call).await?).await
+        }
         Operation::TaskFileList => files::list(call, &files::of_task(call).await?).await,
     };
     let mut answer = done?;
@@ -149,7 +154,12 @@ fn element(call: &Call, fragment: &str, fill: impl FnOnce(&mut Object)) -> Answe
 }
 
 /// As [`element`], but only with the properties in `select`.
-fn selected(call: &Call, fragment: &str, select: Option<Select>, fill: impl FnOnce(&mut Object)) -> Answer {
+fn selected(
+    call: &Call,
+    fragment: &str,
+    select: Option<Select>,
+    fill: impl FnOnce(&mut Object),
+) -> Answer {
     Answer::json(
         200,
         row(select.as_ref(), |object| {
@@ -175,13 +185,20 @@ async fn collect<T>(
     let began = clock::monotonic();
     let mut items = Vec::new();
     loop {
-        let slice = call.api.engine.read(|cluster| take(cluster, after.as_deref(), wanted - items.len()))?;
+        let slice = call
+            .api
+            .engine
+            .read(|cluster| take(cluster, after.as_deref(), wanted - items.len()))?;
         items.extend(slice.items);
         after = slice.next;
-        if after.is_none() || items.len() >= wanted || clock::monotonic().saturating_sub(began) > PAGE_WAIT {
+        if after.is_none()
+            || items.len() >= wanted
+            || clock::monotonic().saturating_sub(began) > PAGE_WAIT
+        {
             return Ok((items, after));
         }
-        // Let other async tasks on this thread run, and let the engine take the lock to apply commands.
+        // Let other async tasks on this thread run, and let the engine take the lock to apply
+        // commands.
         tokio::task::yield_now().await;
     }
 }
@@ -223,7 +240,10 @@ fn list_answer(call: &Call, fragment: &str, rows: &[Vec<u8>], next: Option<Strin
             object.text("odata.metadata", &format!("{}/$metadata#{fragment}", call.base));
             object.rows("value", rows);
             if let Some(position) = next {
-                object.text("odata.nextLink", &page::next_link(&call.address, &call.query.0, &position));
+                object.text(
+                    "odata.nextLink",
+                    &page::next_link(&call.address, &call.query.0, &position),
+                );
             }
         }),
     )

@@ -1,8 +1,11 @@
-//! The schema of request bodies for all API versions, and the traversal that validates a body against it.
+//! The schema of request bodies for all API versions, and the traversal that validates a body
+//! against it.
 //!
-//! [`Schema::normalise`] checks the syntax for every operation: unknown members, JSON types, required members, enum values, and formats of
-//! durations and dates. It also normalises client quirks (numbers and booleans as strings, enums in any case, nulls), so that request
-//! builders see only clean values. The tables are in `schema.txt`; the tests check our responses against them too.
+//! [`Schema::normalise`] checks the syntax for every operation: unknown members, JSON types,
+//! required members, enum values, and formats of durations and dates. It also normalises client
+//! quirks (numbers and booleans as strings, enums in any case, nulls), so that request builders see
+//! only clean values. The tables are in `schema.txt`; the tests check our responses against them
+//! too.
 
 use super::errors::{Code, Error};
 use lote_shared::model::{Span, Timestamp};
@@ -142,7 +145,9 @@ impl Schema {
         for (name, value) in members.iter_mut() {
             let here = Path::Member(path, name);
             let Some(field) = fields.get(name.as_str()) else {
-                return Err(Error::new(Code::UnsupportedProperty).with("PropertyName", here.to_string()));
+                return Err(
+                    Error::new(Code::UnsupportedProperty).with("PropertyName", here.to_string())
+                );
             };
             self.normalise_value(&field.kind, value, &here)?;
         }
@@ -170,7 +175,8 @@ impl Schema {
                 *value = read.ok_or_else(|| wrong_type(&path.to_string(), "a boolean"))?.into();
             }
             Type::Int32 | Type::Int64 | Type::Int64Text => {
-                let number = integer(value).ok_or_else(|| wrong_type(&path.to_string(), "an integer"))?;
+                let number =
+                    integer(value).ok_or_else(|| wrong_type(&path.to_string(), "an integer"))?;
                 if *kind == Type::Int32 && i32::try_from(number).is_err() {
                     let reason = "it does not fit into 32 bits";
                     return Err(Error::property(&path.to_string(), &number.to_string(), reason));
@@ -195,16 +201,23 @@ impl Schema {
                 }
             }
             Type::Duration => {
-                let text = value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a duration"))?;
+                let text =
+                    value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a duration"))?;
                 if Span::parse(text).is_none() {
-                    return Err(Error::property(&path.to_string(), text, "it is not an ISO 8601 duration"));
+                    return Err(Error::property(
+                        &path.to_string(),
+                        text,
+                        "it is not an ISO 8601 duration",
+                    ));
                 }
             }
             Type::Enum(name) => {
-                let text = value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a string"))?;
+                let text =
+                    value.as_str().ok_or_else(|| wrong_type(&path.to_string(), "a string"))?;
                 let values = self.values(name);
                 let exact = values.iter().find(|value| **value == text);
-                let found = exact.or_else(|| values.iter().find(|value| value.eq_ignore_ascii_case(text)));
+                let found =
+                    exact.or_else(|| values.iter().find(|value| value.eq_ignore_ascii_case(text)));
                 let Some(found) = found else {
                     let reason = format!("it must be one of {}", values.join(", "));
                     return Err(Error::property(&path.to_string(), text, reason));
@@ -214,20 +227,23 @@ impl Schema {
                 }
             }
             Type::Map => {
-                let members = value.as_object().ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
+                let members =
+                    value.as_object().ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
                 if !members.values().all(Value::is_string) {
                     return Err(wrong_type(&path.to_string(), "an object of strings"));
                 }
             }
             Type::List(inner) => {
-                let items = value.as_array_mut().ok_or_else(|| wrong_type(&path.to_string(), "a list"))?;
+                let items =
+                    value.as_array_mut().ok_or_else(|| wrong_type(&path.to_string(), "a list"))?;
                 for (index, item) in items.iter_mut().enumerate() {
                     self.normalise_value(inner, item, &Path::Item(path, index))?;
                 }
             }
             Type::Model(name) => {
-                let members =
-                    value.as_object_mut().ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
+                let members = value
+                    .as_object_mut()
+                    .ok_or_else(|| wrong_type(&path.to_string(), "an object"))?;
                 self.normalise_members(name, members, path)?;
             }
         }
@@ -240,7 +256,8 @@ fn integer(value: &Value) -> Option<i64> {
     match value {
         Value::Number(number) => number.as_i64().or_else(|| {
             let float = number.as_f64()?;
-            // Accept a float only below about 2^53, where integers are exact. No property needs larger values.
+            // Accept a float only below about 2^53, where integers are exact. No property needs
+            // larger values.
             (float.fract() == 0.0 && float.abs() < 9.0e15).then_some(float as i64)
         }),
         Value::String(text) => text.trim().parse().ok(),
@@ -330,12 +347,24 @@ mod tests {
             assert_eq!(found.map(|(_, value)| value.as_str()), Some(name), "{more}");
         };
         check(json!({"vmsize": "x"}), Code::UnsupportedProperty, "vmsize");
-        check(json!({"startTask": {"commandLine": "a", "x": 1}}), Code::UnsupportedProperty, "startTask.x");
+        check(
+            json!({"startTask": {"commandLine": "a", "x": 1}}),
+            Code::UnsupportedProperty,
+            "startTask.x",
+        );
         check(json!({"startTask": {}}), Code::MissingRequiredProperty, "startTask.commandLine");
         check(json!({"vmSize": null}), Code::MissingRequiredProperty, "vmSize");
         check(json!({"id": 7}), Code::InvalidRequestBody, "id");
-        check(json!({"targetDedicatedNodes": "many"}), Code::InvalidRequestBody, "targetDedicatedNodes");
-        check(json!({"targetDedicatedNodes": 1.5}), Code::InvalidRequestBody, "targetDedicatedNodes");
+        check(
+            json!({"targetDedicatedNodes": "many"}),
+            Code::InvalidRequestBody,
+            "targetDedicatedNodes",
+        );
+        check(
+            json!({"targetDedicatedNodes": 1.5}),
+            Code::InvalidRequestBody,
+            "targetDedicatedNodes",
+        );
         check(
             json!({"targetDedicatedNodes": 3_000_000_000_i64}),
             Code::InvalidPropertyValue,

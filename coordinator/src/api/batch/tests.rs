@@ -1,4 +1,5 @@
-//! Tests the Azure Batch API through the real actix application and the real state machine, without a log or a network.
+//! Tests the Azure Batch API through the real actix application and the real state machine, without
+//! a log or a network.
 
 mod files;
 mod jobs;

@@ -1,8 +1,10 @@
-//! Copies of records from which responses are built. They are copied under the read lock and serialised after it is released.
+//! Copies of records from which responses are built. They are copied under the read lock and
+//! serialised after it is released.
 
 use crate::state::autoscale::ScalingRecord;
 use crate::state::{
-    ChoreRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, SubtaskRecord, TaskRecord, Times,
+    ChoreRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, SubtaskRecord, TaskRecord,
+    Times,
 };
 use lote_shared::model::{JobId, NodeKey, PoolId, TaskId, TaskState, TaskTies, Timestamp, Usage};
 use lote_shared::spec::{PoolSpec, TaskSpec};
@@ -56,7 +58,8 @@ pub struct PreparationStatusView {
 pub struct ScheduleView {
     pub record: ScheduleRecord,
     pub next_run: Option<Timestamp>,
-    /// The schedule's statistics. Filled only on request, because computing them reads every job of the schedule.
+    /// The schedule's statistics. Filled only on request, because computing them reads every job of
+    /// the schedule.
     pub stats: Option<Stats>,
 }
 

@@ -1,7 +1,8 @@
 //! Append blobs, which are created empty and grow by appending blocks.
 //!
-//! A new block is joined to the existing content, like the blocks of a block list. Each coordinator serialises its appends to one blob. If
-//! another coordinator appends first, the state machine refuses this append, and the content is composed again.
+//! A new block is joined to the existing content, like the blocks of a block list. Each coordinator
+//! serialises its appends to one blob. If another coordinator appends first, the state machine
+//! refuses this append, and the content is composed again.
 
 use super::blobs::{check_target, version_of};
 use super::body::{Body, Stored};
@@ -129,6 +130,7 @@ async fn grow(call: &Call<'_>, block: Stored) -> Result<HttpResponse, Error> {
 fn number(call: &Call, name: &str) -> Result<Option<u64>, Error> {
     let Some(value) = call.header(name) else { return Ok(None) };
     value.parse().map(Some).map_err(|_| {
-        Error::new(Code::InvalidHeaderValue).because(format!("{name} must be a number, not `{value}`."))
+        Error::new(Code::InvalidHeaderValue)
+            .because(format!("{name} must be a number, not `{value}`."))
     })
 }

@@ -1,5 +1,5 @@
-//! Blob Batch: several deletions or tier changes in one request (`blob-wire.md` §9). Each part is a subrequest with its own credentials and
-//! its own response.
+//! Blob Batch: several deletions or tier changes in one request (`blob-wire.md` §9). Each part is a
+//! subrequest with its own credentials and its own response.
 
 use super::body::Body;
 use super::call::{Call, Head};
@@ -18,7 +18,8 @@ const TOGETHER: usize = 32;
 
 pub async fn run(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
     let boundary = call.header("content-type").and_then(boundary).ok_or_else(|| {
-        Error::new(Code::InvalidHeaderValue).because("Content-Type must be multipart/mixed with a boundary.")
+        Error::new(Code::InvalidHeaderValue)
+            .because("Content-Type must be multipart/mixed with a boundary.")
     })?;
     let parts = parse(&boundary, &body.read(BODY_MAX).await?)?;
     let answers = futures::stream::iter(&parts).map(|part| async move {

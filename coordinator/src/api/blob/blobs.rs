@@ -27,14 +27,17 @@ pub const PUT_MAX: u64 = 5_000 * 1024 * 1024;
 /// Maximum length of a range for which a client can request a checksum.
 const SUMMED_MAX: u64 = 4 * 1024 * 1024;
 
-/// Refuses a missing container or an unmet condition early, before the body is uploaded. The state machine makes the final check.
+/// Refuses a missing container or an unmet condition early, before the body is uploaded. The state
+/// machine makes the final check.
 pub async fn check_target(call: &Call<'_>, condition: Option<&Condition>) -> Result<(), Error> {
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         blobs.container(call.account.id, &call.container)?;
         let blob = blobs.blob(call.account.id, &call.container, &call.blob).ok();
         // A lease is checked before a condition.
-        condition.map(|_| call.check_lease_of_write(blob.and_then(|blob| blob.lease()))).transpose()?;
+        condition
+            .map(|_| call.check_lease_of_write(blob.and_then(|blob| blob.lease())))
+            .transpose()?;
         Ok::<_, Error>(blob.map(|blob| blob.version))
     });
     let version = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
@@ -153,17 +156,20 @@ pub async fn get(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let status = if part { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let length = bytes.end - bytes.start;
     let stream = read::stream(call.api.storage.chunks.clone(), content, bytes.clone());
-    // A damaged or missing chunk aborts the connection, because the content length has already been sent.
-    let stream =
-        stream.inspect_err(|error| tracing::error!(%error, "could not read a blob; the download breaks off"));
+    // A damaged or missing chunk aborts the connection, because the content length has already been
+    // sent.
+    let stream = stream.inspect_err(
+        |error| tracing::error!(%error, "could not read a blob; the download breaks off"),
+    );
     let stream = stream.map_err(std::io::Error::other);
     let mut builder = HttpResponse::build(status);
     let mut response = if is_structured {
         let mut encoder = Encoder::new(length);
         let encoded_length = encoder.encoded_length();
         let begin = encoder.begin();
-        let pieces =
-            |pieces: Vec<Bytes>| futures::stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>));
+        let pieces = |pieces: Vec<Bytes>| {
+            futures::stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>))
+        };
         let rest = stream.map_ok(move |bytes| pieces(encoder.push(bytes))).try_flatten();
         builder.body(SizedStream::new(encoded_length, pieces(begin).chain(rest)))
     } else {
@@ -186,13 +192,17 @@ fn content_range(bytes: &Range<u64>, size: u64) -> String {
 
 /// The checksums that the `x-ms-range-get-content-…` headers request.
 fn sums_of_range(call: &Call) -> Option<SumKinds> {
-    let asks = |name: &str| call.header(name).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    let wanted =
-        SumKinds { md5: asks("x-ms-range-get-content-md5"), crc64: asks("x-ms-range-get-content-crc64") };
+    let asks =
+        |name: &str| call.header(name).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let wanted = SumKinds {
+        md5: asks("x-ms-range-get-content-md5"),
+        crc64: asks("x-ms-range-get-content-crc64"),
+    };
     (wanted != SumKinds::default()).then_some(wanted)
 }
 
-/// Serves a short range with its checksums, which go into the headers and so must be computed first.
+/// Serves a short range with its checksums, which go into the headers and so must be computed
+/// first.
 async fn summed_range(
     call: &Call<'_>,
     facts: &BlobFacts,
@@ -242,7 +252,8 @@ pub async fn properties(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn delete(call: &Call<'_>) -> Result<HttpResponse, Error> {
     match call.header("x-ms-delete-snapshots") {
         None | Some("include") => {}
-        // There is nothing to delete, because Lote has no blob snapshots. Only check that the blob exists.
+        // There is nothing to delete, because Lote has no blob snapshots. Only check that the blob
+        // exists.
         Some("only") => {
             find(call).await?;
             return Ok(respond::written(StatusCode::ACCEPTED, None));

@@ -1,7 +1,8 @@
 //! Staging blocks and committing block lists.
 //!
-//! This module composes a commit, and the state machine validates it. If a block was staged or the blob was written in between, the commit
-//! is refused and composed again (`docs/development/decisions/0003-blob-extents.md`).
+//! This module composes a commit, and the state machine validates it. If a block was staged or the
+//! blob was written in between, the commit is refused and composed again
+//! (`docs/development/decisions/0003-blob-extents.md`).
 
 use super::BlobApi;
 use super::blobs::{check_target, version_of};
@@ -121,7 +122,8 @@ pub async fn commit(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Er
 }
 
 fn changed() -> Error {
-    Error::new(Code::ServerBusy).because("The blob's blocks changed during every attempt to commit them.")
+    Error::new(Code::ServerBusy)
+        .because("The blob's blocks changed during every attempt to commit them.")
 }
 
 /// Stages a block outside a Blob request. The caller must have checked the right to write the blob.
@@ -131,11 +133,14 @@ pub async fn put_for(
     id: String,
     (body, length): (&mut Body, Option<u64>),
 ) -> Result<(), Error> {
-    let Stored { content, .. } =
-        body.store_for(api, (account, container, blob), length, BLOCK_MAX, SumKinds::default()).await?;
+    let Stored { content, .. } = body
+        .store_for(api, (account, container, blob), length, BLOCK_MAX, SumKinds::default())
+        .await?;
     let container = container.to_owned();
     let blob = blob.to_owned();
-    api.storage.propose(account, BlobAction::Stage { container, blob, id, content }, None).await??;
+    api.storage
+        .propose(account, BlobAction::Stage { container, blob, id, content }, None)
+        .await??;
     Ok(())
 }
 
@@ -207,7 +212,8 @@ fn look(
     found.unwrap_or_else(|| Err(Code::InternalError.into()))
 }
 
-/// Returns the blob's new content, the file with its block list, and the ETag on which the commit depends.
+/// Returns the blob's new content, the file with its block list, and the ETag on which the commit
+/// depends.
 fn compose_list(
     chunks: &ChunkStore,
     wanted: &[(Source, String)],
@@ -236,7 +242,8 @@ fn compose_list(
         parts.push(part);
     }
     let content = compose(chunks, &parts)?;
-    let bytes = codec::encode(LIST_VERSION, &lengths).map_err(|_| Error::new(Code::BlockListTooLong))?;
+    let bytes =
+        codec::encode(LIST_VERSION, &lengths).map_err(|_| Error::new(Code::BlockListTooLong))?;
     let (list, ()) = FileWriter::new(chunks, ()).copy_from(bytes.as_slice())?;
     Ok((content, list, base))
 }
@@ -277,7 +284,11 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
         "committed" => (true, false),
         "uncommitted" => (false, true),
         "all" => (true, true),
-        _ => return Err(Error::new(Code::InvalidQueryParameterValue).because("blocklisttype is unknown.")),
+        _ => {
+            return Err(
+                Error::new(Code::InvalidQueryParameterValue).because("blocklisttype is unknown.")
+            );
+        }
     };
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
@@ -291,9 +302,14 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
         };
         let staged: BlockLengths = set
             .filter(|_| want_staged)
-            .map(|set| set.blocks.iter().map(|(id, b)| (id.to_string(), b.content.length)).collect())
+            .map(|set| {
+                set.blocks.iter().map(|(id, b)| (id.to_string(), b.content.length)).collect()
+            })
             .unwrap_or_default();
-        Ok((blob.map(|blob| (blob.version, blob.content.length, blob.blocks.as_deref().copied())), staged))
+        Ok((
+            blob.map(|blob| (blob.version, blob.content.length, blob.blocks.as_deref().copied())),
+            staged,
+        ))
     });
     let (blob, staged) = found.unwrap_or_else(|| Err(Code::InternalError.into()))?;
     let list = blob.and_then(|(_, _, list)| list).filter(|_| want_committed);

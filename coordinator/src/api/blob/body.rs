@@ -17,9 +17,11 @@ use std::fmt::Display;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A body up to this length meets the storage limit only once it is stored: a block of a snapshot may turn out to take no room.
+/// A body up to this length meets the storage limit only once it is stored: a block of a snapshot
+/// may turn out to take no room.
 const UNRESERVED_MAX: u64 = 8 << 20;
-/// Maximum number of bytes read from a refused body, so that the client still receives the response.
+/// Maximum number of bytes read from a refused body, so that the client still receives the
+/// response.
 const DRAIN_MAX: u64 = 64 * 1024 * 1024;
 /// Idle timeout for draining a refused body.
 const DRAIN_PAUSE: Duration = Duration::from_secs(2);
@@ -37,7 +39,8 @@ const SLOW_BYTES: u64 = 16 * 1024;
 
 /// How long an upload waits for a share of the memory budget.
 const ROOM_WAIT: Duration = Duration::from_secs(20);
-/// Chunks that a long upload holds in memory: one being filled, one being written, and one in transit.
+/// Chunks that a long upload holds in memory: one being filled, one being written, and one in
+/// transit.
 const CHUNKS_HELD: u64 = 3;
 
 pub struct Body {
@@ -71,10 +74,13 @@ impl Body {
         self.decoder = Some(Decoder::default());
     }
 
-    /// Returns the next bytes of the content. Fails if the sender is too slow while other uploads wait for memory.
+    /// Returns the next bytes of the content. Fails if the sender is too slow while other uploads
+    /// wait for memory.
     async fn next_in(&mut self, room: &Room<'_>, length: u64) -> Result<Option<Bytes>, Error> {
-        let slow =
-            || Error::new(Code::ServerBusy).because("It came too slowly while others waited for memory.");
+        let slow = || {
+            Error::new(Code::ServerBusy)
+                .because("It came too slowly while others waited for memory.")
+        };
         if room.is_wanted() && room.is_slow(length) {
             return Err(slow());
         }
@@ -139,8 +145,9 @@ impl Body {
         .await
     }
 
-    /// Writes the whole body to the chunk store, where it is durable when this returns. `announced` is the length from the request's
-    /// headers, and `target` the account, container and name of the blob.
+    /// Writes the whole body to the chunk store, where it is durable when this returns. `announced`
+    /// is the length from the request's headers, and `target` the account, container and name of
+    /// the blob.
     pub async fn store_for(
         &mut self,
         api: &BlobApi,

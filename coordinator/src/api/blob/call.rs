@@ -88,7 +88,8 @@ impl<'a> Call<'a> {
         let Named { account, container, blob, access, token, agent, person } = named;
         let access = access?;
         let query = auth::query_pairs_literal(head.query);
-        let find = |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, v)| v.as_str());
+        let find =
+            |name: &str| query.iter().find(|(found, _)| found == name).map(|(_, v)| v.as_str());
         let operation = Operation::of(Shape {
             method: head.method,
             level,
@@ -103,7 +104,9 @@ impl<'a> Call<'a> {
         })?;
         let verdict = access.check(operation.needs(level))?;
         if container.as_deref().is_some_and(|name| !address::is_container_name(name)) {
-            return Err(Error::new(Code::InvalidResourceName).because("This is no name of a container."));
+            return Err(
+                Error::new(Code::InvalidResourceName).because("This is no name of a container.")
+            );
         }
         if blob.as_deref().is_some_and(|name| !address::is_blob_name(name)) {
             return Err(Error::new(Code::InvalidResourceName).because("This is no name of a blob."));
@@ -139,7 +142,10 @@ impl<'a> Call<'a> {
     /// A free-text query value. Some clients encode its spaces as `+`.
     pub fn query_text(&self, name: &str) -> Option<String> {
         let pairs = query_pairs(self.head.query);
-        pairs.into_iter().find(|(found, value)| found == name && !value.is_empty()).map(|(_, value)| value)
+        pairs
+            .into_iter()
+            .find(|(found, value)| found == name && !value.is_empty())
+            .map(|(_, value)| value)
     }
 
     /// Whether the caller has the account's key.
@@ -192,7 +198,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Parses the conditional headers. A tag condition was checked earlier, so the blob must not have changed since.
+    /// Parses the conditional headers. A tag condition was checked earlier, so the blob must not
+    /// have changed since.
     pub fn condition(&self) -> Result<Condition, Error> {
         // Tag operations put the prefix `x-ms-blob-` on their conditional headers.
         let plain = self.condition_of("")?;
@@ -247,7 +254,8 @@ impl<'a> Call<'a> {
         let time = |name: &str| match header(name) {
             None => Ok(None),
             Some(value) => Timestamp::parse(value).map(Some).ok_or_else(|| {
-                Error::new(Code::InvalidHeaderValue).because(format!("{prefix}{name} is not a date."))
+                Error::new(Code::InvalidHeaderValue)
+                    .because(format!("{prefix}{name} is not a date."))
             }),
         };
         Ok(Condition {
@@ -258,7 +266,8 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// As [`Call::condition`], for a write of a whole blob. A create-only signature adds the condition that the blob is new.
+    /// As [`Call::condition`], for a write of a whole blob. A create-only signature adds the
+    /// condition that the blob is new.
     pub fn write_condition(&self) -> Result<Condition, Error> {
         let mut condition = self.condition()?;
         if self.verdict == Verdict::OnlyIfNew {
@@ -266,8 +275,8 @@ impl<'a> Call<'a> {
         } else if self.header("x-ms-lease-id").is_some()
             && condition.if_none_match.as_ref().is_some_and(|tags| *tags == ["*"])
         {
-            // Ignore `If-None-Match`: clients send it with every upload that should not overwrite, but the lease holder may overwrite the
-            // blob.
+            // Ignore `If-None-Match`: clients send it with every upload that should not overwrite,
+            // but the lease holder may overwrite the blob.
             condition.if_none_match = None;
         }
         Ok(condition)
@@ -281,7 +290,9 @@ impl<'a> Call<'a> {
             let mut letters = name.bytes();
             let first = letters.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
             if !first || !letters.all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-                let why = format!("`{name}` must be letters, digits and `_`, and not begin with a digit.");
+                let why = format!(
+                    "`{name}` must be letters, digits and `_`, and not begin with a digit."
+                );
                 return Err(Error::new(Code::InvalidMetadata).because(why));
             }
             let value = String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
@@ -304,13 +315,15 @@ impl<'a> Call<'a> {
         Ok(Labels::of(self)?.join(self.metadata()?))
     }
 
-    /// Reads the `x-ms-blob-…` headers to store with a blob. With `plain_too` (Put Blob), falls back to the standard HTTP headers.
+    /// Reads the `x-ms-blob-…` headers to store with a blob. With `plain_too` (Put Blob), falls
+    /// back to the standard HTTP headers.
     pub fn stored_headers(&self, plain_too: bool) -> Result<Headers, Error> {
         let find = |special: &str, plain: &str| {
             let value = self.header(special).or_else(|| self.header(plain).filter(|_| plain_too));
             match value {
                 Some(value) if value.len() > HEADER_MAX => {
-                    Err(Error::new(Code::InvalidHeaderValue).because(format!("{special} is too long.")))
+                    Err(Error::new(Code::InvalidHeaderValue)
+                        .because(format!("{special} is too long.")))
                 }
                 value => Ok(value.map(str::to_owned)),
             }
@@ -338,11 +351,13 @@ impl<'a> Call<'a> {
         let Some(value) = self.header(name) else { return Ok(None) };
         let bytes = STANDARD.decode(value).ok().and_then(|bytes| bytes.try_into().ok());
         bytes.map(Some).ok_or_else(|| {
-            Error::new(Code::InvalidHeaderValue).because(format!("{name} must be base64 of 8 bytes."))
+            Error::new(Code::InvalidHeaderValue)
+                .because(format!("{name} must be base64 of 8 bytes."))
         })
     }
 
-    /// Whether the request body, or the response body of a read, is structured (sent in segments with checksums).
+    /// Whether the request body, or the response body of a read, is structured (sent in segments
+    /// with checksums).
     pub fn is_structured(&self, operation: Operation) -> Result<bool, Error> {
         let Some(value) = self.header(structured::HEADER) else { return Ok(false) };
         if !matches!(
@@ -368,7 +383,8 @@ impl<'a> Call<'a> {
         self.header(name)?.parse().ok()
     }
 
-    /// Proposes an action. If the blob exists, a create-only signature gets a permission error instead of "already exists".
+    /// Proposes an action. If the blob exists, a create-only signature gets a permission error
+    /// instead of "already exists".
     pub async fn propose(&self, action: BlobAction) -> Result<Outcome, Error> {
         self.propose_plain(self.holding(action)?).await
     }
@@ -380,8 +396,9 @@ impl<'a> Call<'a> {
         self.outcome(reply)
     }
 
-    /// As [`Call::propose`], for an action built from an earlier read of the state. Returns `None` if that state has changed. Only then is
-    /// it certain that nothing was applied, so that the action may be built again.
+    /// As [`Call::propose`], for an action built from an earlier read of the state. Returns `None`
+    /// if that state has changed. Only then is it certain that nothing was applied, so that the
+    /// action may be built again.
     pub async fn propose_composed(&self, action: BlobAction) -> Result<Option<Outcome>, Error> {
         let action = self.holding(action)?;
         match self.api.storage.propose(self.account.id, action, None).await? {
@@ -391,7 +408,11 @@ impl<'a> Call<'a> {
     }
 
     /// Refuses a write early if the blob's current version does not meet its condition.
-    pub fn check_write(&self, condition: &Condition, version: Option<Version>) -> Result<(), Error> {
+    pub fn check_write(
+        &self,
+        condition: &Condition,
+        version: Option<Version>,
+    ) -> Result<(), Error> {
         condition.check_blob(version).map_err(|code| self.refused(code.into()))
     }
 

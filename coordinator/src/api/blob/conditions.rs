@@ -39,7 +39,8 @@ const OPERATORS: [(&str, Operator); 6] = [
 ];
 
 impl Operator {
-    /// `found` is the order of the tag's value relative to the expression's value; `None` if the tag is missing.
+    /// `found` is the order of the tag's value relative to the expression's value; `None` if the
+    /// tag is missing.
     fn holds(self, found: Option<Ordering>) -> bool {
         match self {
             Operator::Equal => found == Some(Ordering::Equal),
@@ -54,11 +55,12 @@ impl Operator {
 
 impl Expression {
     pub fn parse(text: &str, code: Code) -> Result<Expression, Error> {
-        let bad = |why: String| Error::new(code).because(format!("`{text}` is no condition on tags: {why}."));
+        let bad = |why: String| {
+            Error::new(code).because(format!("`{text}` is no condition on tags: {why}."))
+        };
         if text.len() > LENGTH_MAX {
-            return Err(
-                Error::new(code).because(format!("A condition on tags has at most {LENGTH_MAX} characters."))
-            );
+            return Err(Error::new(code)
+                .because(format!("A condition on tags has at most {LENGTH_MAX} characters.")));
         }
         let mut reader = Reader { rest: text };
         let expression = reader.any(0).map_err(bad)?;
@@ -73,7 +75,9 @@ impl Expression {
             Expression::Is { key, operator, value } => {
                 let found = match key.as_str() {
                     CONTAINER => Some(container),
-                    key => tags.iter().find(|(name, _)| name == key).map(|(_, found)| found.as_str()),
+                    key => {
+                        tags.iter().find(|(name, _)| name == key).map(|(_, found)| found.as_str())
+                    }
                 };
                 operator.holds(found.map(|found| found.cmp(value)))
             }
@@ -86,7 +90,9 @@ impl Expression {
     pub fn names(&self, tag: &str) -> bool {
         match self {
             Expression::Is { key, .. } => key == tag,
-            Expression::All(parts) | Expression::Any(parts) => parts.iter().any(|part| part.names(tag)),
+            Expression::All(parts) | Expression::Any(parts) => {
+                parts.iter().any(|part| part.names(tag))
+            }
         }
     }
 }
@@ -144,7 +150,8 @@ impl<'a> Reader<'a> {
         }
         let key = self.key()?;
         let rest = self.peek();
-        let Some((text, operator)) = OPERATORS.into_iter().find(|(text, _)| rest.starts_with(text)) else {
+        let Some((text, operator)) = OPERATORS.into_iter().find(|(text, _)| rest.starts_with(text))
+        else {
             return Err(format!("`=`, `<>`, `<`, `<=`, `>` or `>=` has to follow `{key}`"));
         };
         self.take(text);
@@ -160,10 +167,15 @@ impl<'a> Reader<'a> {
         if rest.starts_with('"') {
             return self.quoted('"');
         }
-        let end = rest.find(|c: char| !(c.is_alphanumeric() || "_@".contains(c))).unwrap_or(rest.len());
+        let end =
+            rest.find(|c: char| !(c.is_alphanumeric() || "_@".contains(c))).unwrap_or(rest.len());
         let (key, rest) = rest.split_at(end);
         self.rest = rest;
-        if key.is_empty() { Err("the name of a tag is missing".to_owned()) } else { Ok(key.to_owned()) }
+        if key.is_empty() {
+            Err("the name of a tag is missing".to_owned())
+        } else {
+            Ok(key.to_owned())
+        }
     }
 
     /// Reads a quoted string, in which a quote is escaped by doubling it.
@@ -205,7 +217,8 @@ mod tests {
 
     #[test]
     fn expressions_hold_or_not() {
-        let tags = vec![("run".to_owned(), "17".to_owned()), ("who's".to_owned(), "ann's".to_owned())];
+        let tags =
+            vec![("run".to_owned(), "17".to_owned()), ("who's".to_owned(), "ann's".to_owned())];
         for (text, expected) in [
             ("run = '17'", true),
             ("\"run\"='17' and \"who's\" = 'ann''s'", true),

@@ -47,7 +47,8 @@ pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let metadata = call.metadata()?;
     let (version, owner) = find(call, |container| container.owner()).await?;
     if owner.is_some() && condition.if_match.is_none() {
-        // Require the version that was checked: the container may be recreated under the same name by another owner.
+        // Require the version that was checked: the container may be recreated under the same name
+        // by another owner.
         condition.if_match = Some(vec![version.etag_text()]);
     }
     let metadata = owners::own(metadata, owner.as_ref());
@@ -60,7 +61,10 @@ pub fn answer(status: StatusCode, outcome: Outcome) -> Result<HttpResponse, Erro
 }
 
 /// Returns the container's version and the result of calling `look` on the container.
-pub async fn find<T>(call: &Call<'_>, look: impl FnOnce(&Container) -> T) -> Result<(Version, T), Error> {
+pub async fn find<T>(
+    call: &Call<'_>,
+    look: impl FnOnce(&Container) -> T,
+) -> Result<(Version, T), Error> {
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         let container = blobs.container(call.account.id, &call.container)?;
@@ -101,7 +105,8 @@ pub async fn list(call: &Call<'_>) -> Result<HttpResponse, Error> {
             lease: container.lease,
         };
         let is_seen = |container: &&&Container| {
-            call.person().is_none_or(|person| container_rights::allows(container, Right::Read, person))
+            call.person()
+                .is_none_or(|person| container_rights::allows(container, Right::Read, person))
         };
         (page.items.iter().filter(is_seen).map(entry).collect::<Vec<_>>(), page.next)
     });
@@ -118,7 +123,8 @@ pub async fn list_blobs(call: &Call<'_>) -> Result<HttpResponse, Error> {
     call.api.storage.backend.linearize().await?;
     let found = call.api.storage.backend.read(|blobs| {
         let delimiter = query.delimiter.as_deref();
-        let page = blobs.list_blobs(call.account.id, &call.container, prefix, delimiter, &marker, max)?;
+        let page =
+            blobs.list_blobs(call.account.id, &call.container, prefix, delimiter, &marker, max)?;
         let entry = |item: &Item| match item {
             Item::Blob(name, blob) => ((*name).to_owned(), Some(BlobFacts::of(blob))),
             Item::Prefix(name) => ((*name).to_owned(), None),
@@ -137,16 +143,19 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
             Ok(0) => return Err(Code::OutOfRangeQueryParameterValue.into()),
             Ok(max) => Some(max),
             Err(_) => {
-                return Err(Error::new(Code::InvalidQueryParameterValue).because("maxresults is no number."));
+                return Err(Error::new(Code::InvalidQueryParameterValue)
+                    .because("maxresults is no number."));
             }
         },
     };
     let include = call.query("include").unwrap_or_default();
-    let include: Vec<String> = include.split(',').map(|what| what.trim().to_ascii_lowercase()).collect();
+    let include: Vec<String> =
+        include.split(',').map(|what| what.trim().to_ascii_lowercase()).collect();
     if include.iter().any(|what| what == "uncommittedblobs") {
         return Err(Error::not_implemented("a listing of uncommitted blobs"));
     }
-    // Refuse this option: clients use it to detect whether the account has a hierarchical namespace.
+    // Refuse this option: clients use it to detect whether the account has a hierarchical
+    // namespace.
     if include.iter().any(|what| what == "permissions") {
         let why = "include=permissions is for accounts with a hierarchical namespace.";
         return Err(Error::new(Code::InvalidQueryParameterValue).because(why));
@@ -160,7 +169,8 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
         max_results,
         with_metadata: includes("metadata"),
         with_copy: includes("copy"),
-        // If the caller may not see tags, omit them instead of refusing: releases without tags accepted such a request.
+        // If the caller may not see tags, omit them instead of refusing: releases without tags
+        // accepted such a request.
         with_tags: includes("tags") && call.sees_tags(),
     })
 }
@@ -169,11 +179,13 @@ pub fn list_query(call: &Call) -> Result<ListQuery, Error> {
 pub fn page_of(query: &ListQuery) -> Result<(&str, String, usize), Error> {
     let start = match &query.marker {
         None => String::new(),
-        Some(marker) => {
-            URL_SAFE_NO_PAD.decode(marker).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(
-                || Error::new(Code::InvalidQueryParameterValue).because("This marker is not ours."),
-            )?
-        }
+        Some(marker) => URL_SAFE_NO_PAD
+            .decode(marker)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .ok_or_else(|| {
+                Error::new(Code::InvalidQueryParameterValue).because("This marker is not ours.")
+            })?,
     };
     let max = query.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     Ok((query.prefix.as_deref().unwrap_or_default(), start, max))

@@ -1,8 +1,8 @@
 //! Copies whole blobs, and copies byte ranges into blocks.
 //!
-//! If the source URL has the request's own host, the source is a blob of this cluster, and the copy shares its content without moving
-//! bytes. Any other source is fetched during the request, with the credentials in its URL. So every copy is complete before the response is
-//! sent.
+//! If the source URL has the request's own host, the source is a blob of this cluster, and the copy
+//! shares its content without moving bytes. Any other source is fetched during the request, with
+//! the credentials in its URL. So every copy is complete before the response is sent.
 
 use super::blobs::{PUT_MAX, check_target, version_of, whole};
 use super::body::{Body, Stored};
@@ -32,7 +32,8 @@ use std::time::Duration;
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// The header with the token for a source whose URL has no signature.
 const SOURCE_TOKEN: &str = "x-ms-copy-source-authorization";
-/// The API version sent to the source, which accepts a token only if the request names a version that supports tokens.
+/// The API version sent to the source, which accepts a token only if the request names a version
+/// that supports tokens.
 const VERSION: &str = "2020-10-02";
 /// Maximum length of a copy source's URL.
 const URL_MAX: usize = 2_048;
@@ -114,11 +115,13 @@ pub async fn put(call: &Call<'_>) -> Result<HttpResponse, Error> {
 }
 
 fn copies_tags(call: &Call<'_>) -> bool {
-    call.header("x-ms-copy-source-tag-option").is_some_and(|option| option.eq_ignore_ascii_case("copy"))
+    call.header("x-ms-copy-source-tag-option")
+        .is_some_and(|option| option.eq_ignore_ascii_case("copy"))
 }
 
 fn source_url<'a>(call: &'a Call<'_>) -> Result<&'a str, Error> {
-    let missing = || Error::new(Code::MissingRequiredHeader).because("x-ms-copy-source is missing.");
+    let missing =
+        || Error::new(Code::MissingRequiredHeader).because("x-ms-copy-source is missing.");
     let url = call.header("x-ms-copy-source").ok_or_else(missing)?;
     if url.len() > URL_MAX {
         Err(Error::new(Code::InvalidHeaderValue)
@@ -133,7 +136,8 @@ pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Res
     let url = source_url(call)?;
     let parts = address::split(url).filter(|parts| matches!(parts.scheme, "http" | "https"));
     let parts = parts.ok_or_else(|| {
-        Error::new(Code::InvalidHeaderValue).because("x-ms-copy-source must be a URL of http or https.")
+        Error::new(Code::InvalidHeaderValue)
+            .because("x-ms-copy-source must be a URL of http or https.")
     })?;
     let expected = Sums::of_source(call)?;
     let source = if is_here(call, parts) {
@@ -145,8 +149,8 @@ pub async fn bring(call: &Call<'_>, range: Option<&str>, length_max: u64) -> Res
     Ok(source)
 }
 
-/// Whether the source is a blob of this cluster. Its URL must either have the request's host, or be an unsigned Azure URL of the caller's
-/// own account, as `az storage blob copy start` sends it.
+/// Whether the source is a blob of this cluster. Its URL must either have the request's host, or be
+/// an unsigned Azure URL of the caller's own account, as `az storage blob copy start` sends it.
 fn is_here(call: &Call, parts: Parts) -> bool {
     let same_host = call.head.host.is_some_and(|host| host.eq_ignore_ascii_case(parts.host));
     let own = parts.host.strip_prefix(call.account.name.as_str());
@@ -157,10 +161,12 @@ fn unverified(why: impl Into<String>) -> Error {
     Error::new(Code::CannotVerifyCopySource).because(why)
 }
 
-/// The error for a source that the caller may not read. It quotes the source server's response, which the caller cannot see.
+/// The error for a source that the caller may not read. It quotes the source server's response,
+/// which the caller cannot see.
 fn denied(status: StatusCode, code: Option<&str>, why: impl Into<String>) -> Error {
-    let error =
-        unverified(why).with_status(status).with_header("x-ms-copy-source-status-code", status.as_str());
+    let error = unverified(why)
+        .with_status(status)
+        .with_header("x-ms-copy-source-status-code", status.as_str());
     match code {
         Some(code) => error.with_header("x-ms-copy-source-error-code", code),
         None => error,
@@ -176,11 +182,13 @@ async fn bring_own(
 ) -> Result<Source, Error> {
     let (facts, content) = find(call, parts).await?;
     let size = content.length;
-    let part = range::resolve(range, size)
-        .map_err(|_| Error::new(Code::InvalidRange).because(format!("The source has {size} bytes.")))?;
+    let part = range::resolve(range, size).map_err(|_| {
+        Error::new(Code::InvalidRange).because(format!("The source has {size} bytes."))
+    })?;
     let is_whole = part.is_none();
     let part = Part { manifest: content, range: part.unwrap_or(0..size) };
-    // Limit the size of ranges only: a whole blob shares the source's chunks, but a range may have to be rewritten.
+    // Limit the size of ranges only: a whole blob shares the source's chunks, but a range may have
+    // to be rewritten.
     if !is_whole && part.range.end - part.range.start > length_max {
         return Err(Code::RequestBodyTooLarge.into());
     }
@@ -188,7 +196,8 @@ async fn bring_own(
     let composed = tokio::task::spawn_blocking(move || compose(&chunks, &[part])).await;
     let content = composed.map_err(|_| Error::new(Code::InternalError))??;
     let kept =
-        transfer::bring(&call.api.storage.chunks, &content, &mut Keeping(&call.api.storage.chunks)).await;
+        transfer::bring(&call.api.storage.chunks, &content, &mut Keeping(&call.api.storage.chunks))
+            .await;
     kept.map_err(|error| match error {
         transfer::Error::Store(error) => Error::from(error),
         error => {
@@ -218,7 +227,8 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
         headers.insert(AUTHORIZATION, token.clone());
     }
     let Parts { host, path, query, .. } = parts;
-    let head = Head { method: "GET", path, query, headers: &headers, host: Some(host), ..call.head };
+    let head =
+        Head { method: "GET", path, query, headers: &headers, host: Some(host), ..call.head };
     let named = Named::of(head, api).await.map_err(|unnamed| match unnamed {
         Unnamed::Unavailable(unavailable) => unavailable.into(),
         other => unverified(other.to_string()),
@@ -227,10 +237,16 @@ async fn find(call: &Call<'_>, parts: Parts<'_>) -> Result<(BlobFacts, Manifest)
         return Err(unverified("The source is no blob."));
     };
     let needs = Operation::GetBlob.needs(Level::Blob);
-    let sees_tags = match access.and_then(|access| access.check(needs).map(|_| access.sees_tags())) {
+    let sees_tags = match access.and_then(|access| access.check(needs).map(|_| access.sees_tags()))
+    {
         Ok(sees_tags) => sees_tags,
-        // A key holder needs no signature for the account's blobs, nor does a person for containers that they may read.
-        Err(auth::Denied::Missing) if account.id == call.account.id && call.may_read(&container) => true,
+        // A key holder needs no signature for the account's blobs, nor does a person for containers
+        // that they may read.
+        Err(auth::Denied::Missing)
+            if account.id == call.account.id && call.may_read(&container) =>
+        {
+            true
+        }
         Err(why) => {
             let text = why.to_string();
             let answer = Error::from(why);
@@ -270,8 +286,8 @@ async fn sum(chunks: &ChunkStore, content: Manifest, wanted: SumKinds) -> Result
     Ok(running.await?.end())
 }
 
-/// Adopts chunks as if they had just been written, so that garbage collection keeps them for the new blob. Fetches the chunks that this
-/// coordinator lacks.
+/// Adopts chunks as if they had just been written, so that garbage collection keeps them for the
+/// new blob. Fetches the chunks that this coordinator lacks.
 struct Keeping<'a>(&'a ChunkStore);
 
 impl Get for Keeping<'_> {
@@ -300,10 +316,13 @@ type Client = LazyLock<Result<reqwest::Client, reqwest::Error>>;
 
 /// The HTTP client for callers with the account's key.
 static OF_OWNERS: Client = LazyLock::new(|| client().build());
-/// The HTTP client for callers with only a signature. It uses no proxy, which would resolve names itself and might run on this host.
-static OF_GUESTS: Client = LazyLock::new(|| client().no_proxy().dns_resolver(Arc::new(Outside)).build());
+/// The HTTP client for callers with only a signature. It uses no proxy, which would resolve names
+/// itself and might run on this host.
+static OF_GUESTS: Client =
+    LazyLock::new(|| client().no_proxy().dns_resolver(Arc::new(Outside)).build());
 
-/// Builds a client that reuses no connections and follows no redirects, so that the source is exactly the given URL.
+/// Builds a client that reuses no connections and follows no redirects, so that the source is
+/// exactly the given URL.
 fn client() -> reqwest::ClientBuilder {
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder()
@@ -320,7 +339,8 @@ impl Resolve for Outside {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?;
-            let outside: Vec<SocketAddr> = found.filter(|address| is_outside(address.ip())).collect();
+            let outside: Vec<SocketAddr> =
+                found.filter(|address| is_outside(address.ip())).collect();
             if outside.is_empty() {
                 Err("it is the coordinator itself".into())
             } else {
@@ -333,8 +353,8 @@ impl Resolve for Outside {
 /// The IPv6 address of AWS's metadata service: the only metadata address that is not link-local.
 const SECRETS_OF_AWS: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// Whether an address is external. Excludes loopback, whose services trust every client, and link-local addresses, where clouds serve a
-/// machine's secrets.
+/// Whether an address is external. Excludes loopback, whose services trust every client, and
+/// link-local addresses, where clouds serve a machine's secrets.
 fn is_outside(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
@@ -355,8 +375,9 @@ async fn fetch(
 ) -> Result<Source, Error> {
     let is_owner = call.is_owner();
     let named = reqwest::Url::parse(url).ok();
-    let named =
-        named.as_ref().and_then(|url| url.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
+    let named = named
+        .as_ref()
+        .and_then(|url| url.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
     if !is_owner && named.is_some_and(|address| !is_outside(address)) {
         return Err(unverified("The source is the coordinator itself."));
     }
@@ -382,7 +403,8 @@ async fn fetch(
         }
     }
     // Keep the URL out of the error, because the URL may contain a signature.
-    let response = request.send().await.map_err(|error| unverified(root_cause(&error.without_url())))?;
+    let response =
+        request.send().await.map_err(|error| unverified(root_cause(&error.without_url())))?;
     match response.status().as_u16() {
         200 if range.is_none() => {}
         206 if range.is_some() => {}
@@ -391,7 +413,8 @@ async fn fetch(
         416 => return Err(Code::InvalidRange.into()),
         other => {
             let why = format!("The source's server answered {other}.");
-            let code = response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
+            let code =
+                response.headers().get("x-ms-error-code").and_then(|code| code.to_str().ok());
             return Err(match other {
                 401 => denied(StatusCode::UNAUTHORIZED, code, why),
                 403 => denied(StatusCode::FORBIDDEN, code, why),
@@ -403,10 +426,11 @@ async fn fetch(
     let length = response.content_length();
     let wanted = SumKinds { md5: true, ..wanted };
     let mut body = Body::of(response.bytes_stream());
-    let stored = body.store(call, length, length_max, wanted).await.map_err(|error| match error.code {
-        Code::IncompleteBody => unverified(error.detail),
-        _ => error,
-    })?;
+    let stored =
+        body.store(call, length, length_max, wanted).await.map_err(|error| match error.code {
+            Code::IncompleteBody => unverified(error.detail),
+            _ => error,
+        })?;
     let headers = Headers { content_md5: headers.content_md5.or(stored.sums.md5), ..headers };
     Ok(Source { stored, headers, metadata, tags: Tags::new(), appended: None })
 }
@@ -452,9 +476,15 @@ mod tests {
 
     #[test]
     fn the_machine_itself_is_not_outside() {
-        for inside in
-            ["127.0.0.1", "127.9.9.9", "0.0.0.0", "169.254.169.254", "::1", "::ffff:127.0.0.1", "fe80::1"]
-        {
+        for inside in [
+            "127.0.0.1",
+            "127.9.9.9",
+            "0.0.0.0",
+            "169.254.169.254",
+            "::1",
+            "::ffff:127.0.0.1",
+            "fe80::1",
+        ] {
             assert!(!is_outside(inside.parse().unwrap()), "{inside}");
         }
         for outside in ["10.0.0.1", "192.168.1.1", "93.184.215.14", "2001:db8::1"] {

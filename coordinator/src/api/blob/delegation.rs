@@ -22,7 +22,9 @@ pub async fn make(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Erro
         return Err(bad(format!("Expiry `{expiry}` must be within the next {DAYS_MAX} days.")));
     }
     let parts = Delegation { number: call.token, start, expiry }.parts();
-    let Some(key) = call.account.keys.first() else { return Err(bad("The account has no key.".to_owned())) };
+    let Some(key) = call.account.keys.first() else {
+        return Err(bad("The account has no key.".to_owned()));
+    };
     let value = encode_signature(&delegation::key(key, &parts));
     Ok(xml_body(xml::delegation_key(&parts, &value)))
 }

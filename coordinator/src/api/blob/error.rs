@@ -133,7 +133,8 @@ impl Error {
     }
 
     pub fn not_implemented(what: &str) -> Error {
-        Error::new(Code::NotImplemented).because(format!("{what} is not implemented by this server."))
+        Error::new(Code::NotImplemented)
+            .because(format!("{what} is not implemented by this server."))
     }
 }
 
@@ -161,21 +162,28 @@ impl From<RefusalCode> for Error {
             RefusalCode::ConditionNotMet => Code::ConditionNotMet,
             RefusalCode::PersonalLimitReached => Code::AuthorizationFailure,
             RefusalCode::AccountNotFound => Code::ResourceNotFound,
-            // Concurrent changes defeated every attempt to commit the block list, so ask the client to retry.
+            // Concurrent changes defeated every attempt to commit the block list, so ask the client
+            // to retry.
             RefusalCode::Fenced => Code::ServerBusy,
             RefusalCode::Lease(code) => match code {
                 LeaseCode::AlreadyPresent => Code::LeaseAlreadyPresent,
                 LeaseCode::IdMismatchWithLeaseOperation => Code::LeaseIdMismatchWithLeaseOperation,
                 LeaseCode::IdMismatchWithBlobOperation => Code::LeaseIdMismatchWithBlobOperation,
-                LeaseCode::IdMismatchWithContainerOperation => Code::LeaseIdMismatchWithContainerOperation,
+                LeaseCode::IdMismatchWithContainerOperation => {
+                    Code::LeaseIdMismatchWithContainerOperation
+                }
                 LeaseCode::IdMissing => Code::LeaseIdMissing,
-                LeaseCode::IsBreakingAndCannotBeAcquired => Code::LeaseIsBreakingAndCannotBeAcquired,
+                LeaseCode::IsBreakingAndCannotBeAcquired => {
+                    Code::LeaseIsBreakingAndCannotBeAcquired
+                }
                 LeaseCode::IsBreakingAndCannotBeChanged => Code::LeaseIsBreakingAndCannotBeChanged,
                 LeaseCode::IsBrokenAndCannotBeRenewed => Code::LeaseIsBrokenAndCannotBeRenewed,
                 LeaseCode::Lost => Code::LeaseLost,
                 LeaseCode::NotPresentWithLeaseOperation => Code::LeaseNotPresentWithLeaseOperation,
                 LeaseCode::NotPresentWithBlobOperation => Code::LeaseNotPresentWithBlobOperation,
-                LeaseCode::NotPresentWithContainerOperation => Code::LeaseNotPresentWithContainerOperation,
+                LeaseCode::NotPresentWithContainerOperation => {
+                    Code::LeaseNotPresentWithContainerOperation
+                }
             },
             _ => Code::InternalError,
         })
@@ -186,7 +194,9 @@ impl From<Unavailable> for Error {
     fn from(unavailable: Unavailable) -> Error {
         match unavailable {
             Unavailable::TooLarge { .. } => Code::RequestBodyTooLarge.into(),
-            Unavailable::NotYet { .. } => Error::new(Code::NotImplemented).because(unavailable.to_string()),
+            Unavailable::NotYet { .. } => {
+                Error::new(Code::NotImplemented).because(unavailable.to_string())
+            }
             Unavailable::Full(why) => Error::new(Code::ServerBusy).because(why),
             Unavailable::Busy | Unavailable::NoQuorum => Code::ServerBusy.into(),
         }
@@ -197,7 +207,9 @@ impl From<Unnamed> for Error {
     fn from(unnamed: Unnamed) -> Error {
         match unnamed {
             Unnamed::NotText => Error::new(Code::InvalidUri).because("The path is not UTF-8."),
-            Unnamed::NoAccount(_) => Error::new(Code::AuthenticationFailed).because(unnamed.to_string()),
+            Unnamed::NoAccount(_) => {
+                Error::new(Code::AuthenticationFailed).because(unnamed.to_string())
+            }
             Unnamed::Unavailable(unavailable) => unavailable.into(),
         }
     }
@@ -227,7 +239,9 @@ impl From<Denied> for Error {
 impl From<storage::Error> for Error {
     fn from(error: storage::Error) -> Error {
         match error {
-            storage::Error::Copies(error) => Error::new(Code::ServerBusy).because(error.to_string()),
+            storage::Error::Copies(error) => {
+                Error::new(Code::ServerBusy).because(error.to_string())
+            }
             storage::Error::Unavailable(unavailable) => unavailable.into(),
         }
     }

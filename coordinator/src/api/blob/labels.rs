@@ -1,7 +1,8 @@
 //! Tiers and tags of blobs. They are stored and returned, but do not affect how a blob is kept.
 //!
-//! Stored formats never change, so the tier and the tags are kept in a blob's metadata, under names with capital letters. Users' metadata
-//! names come from headers and are lower case, so they never collide. Older coordinators show a tier as one more metadata entry.
+//! Stored formats never change, so the tier and the tags are kept in a blob's metadata, under names
+//! with capital letters. Users' metadata names come from headers and are lower case, so they never
+//! collide. Older coordinators show a tier as one more metadata entry.
 
 use super::body::Body;
 use super::call::Call;
@@ -43,7 +44,8 @@ pub struct Labels {
 }
 
 impl Labels {
-    /// Reads the tier and the tags that an upload or a copy sets. A tier that block blobs cannot have is ignored, as in earlier releases.
+    /// Reads the tier and the tags that an upload or a copy sets. A tier that block blobs cannot
+    /// have is ignored, as in earlier releases.
     pub fn of(call: &Call) -> Result<Labels, Error> {
         let tags = match call.header("x-ms-tags") {
             None => Tags::new(),
@@ -70,16 +72,23 @@ impl Labels {
 
     /// Extracts only the tags from stored metadata.
     pub fn tags(stored: &[(String, String)]) -> Tags {
-        stored.iter().find(|(name, _)| name == TAGS).map(|(_, value)| read(value)).unwrap_or_default()
+        stored
+            .iter()
+            .find(|(name, _)| name == TAGS)
+            .map(|(_, value)| read(value))
+            .unwrap_or_default()
     }
 
     /// Merges the tier and the tags into the user's metadata for storage.
     pub fn join(&self, mut metadata: Metadata) -> Metadata {
         metadata.extend(self.tier.iter().map(|tier| (TIER.to_owned(), tier.clone())));
-        metadata.extend(self.tier_changed.iter().map(|time| (TIER_CHANGED.to_owned(), time.to_string())));
+        metadata.extend(
+            self.tier_changed.iter().map(|time| (TIER_CHANGED.to_owned(), time.to_string())),
+        );
         if !self.tags.is_empty() {
             let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-            let tags = self.tags.iter().map(|(key, value)| format!("{}={}", encoded(key), encoded(value)));
+            let tags =
+                self.tags.iter().map(|(key, value)| format!("{}={}", encoded(key), encoded(value)));
             metadata.push((TAGS.to_owned(), tags.collect::<Vec<_>>().join("&")));
         }
         metadata.sort();
@@ -108,11 +117,14 @@ fn checked(mut tags: Tags, code: Code) -> Result<Tags, Error> {
     for (key, value) in &tags {
         if !(1..=KEY_MAX).contains(&key.len()) || value.len() > VALUE_MAX {
             return bad(format!(
-                "The tag `{key}` must have a name of 1 to {KEY_MAX} characters and a value of at most {VALUE_MAX}."
+                "The tag `{key}` must have a name of 1 to {KEY_MAX} characters and a value of at \
+                 most {VALUE_MAX}."
             ));
         }
         if !key.chars().chain(value.chars()).all(is_good) {
-            return bad(format!("The tag `{key}` may have letters, digits, spaces and `+-./:=_` alone."));
+            return bad(format!(
+                "The tag `{key}` may have letters, digits, spaces and `+-./:=_` alone."
+            ));
         }
         if !keys.insert(key) {
             return bad(format!("The tag `{key}` is there twice."));
@@ -132,19 +144,22 @@ pub async fn set_metadata(call: &Call<'_>) -> Result<HttpResponse, Error> {
 pub async fn set_tier(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let given = call.header("x-ms-access-tier").unwrap_or_default();
     let Some(tier) = known(given) else {
-        let why = format!("x-ms-access-tier must be one of {}, and not `{given}`.", TIERS.join(", "));
+        let why =
+            format!("x-ms-access-tier must be one of {}, and not `{given}`.", TIERS.join(", "));
         return Err(Error::new(Code::InvalidHeaderValue).because(why));
     };
     let tier = Some(tier.to_owned());
     let tier_changed = Some((call.api.storage.clock)());
-    let make = |metadata, labels| Labels { tier: tier.clone(), tier_changed, ..labels }.join(metadata);
+    let make =
+        |metadata, labels| Labels { tier: tier.clone(), tier_changed, ..labels }.join(metadata);
     change(call, true, make).await?;
     Ok(respond::written(StatusCode::OK, None))
 }
 
 pub async fn set_tags(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error> {
     let tags = checked(xml::parse_tags(&body.read(BODY_MAX).await?)?, Code::InvalidXmlDocument)?;
-    change(call, true, |metadata, labels| Labels { tags: tags.clone(), ..labels }.join(metadata)).await?;
+    change(call, true, |metadata, labels| Labels { tags: tags.clone(), ..labels }.join(metadata))
+        .await?;
     Ok(respond::written(StatusCode::NO_CONTENT, None))
 }
 
@@ -173,9 +188,17 @@ async fn change(
         let blob = call.blob.clone();
         let metadata = make(metadata, labels);
         let action = if call.api.storage.backend.version() >= ClusterVersion::V11 {
-            BlobAction::SwapMetadata { container, blob, base: version.etag, before, metadata, keeps_etag }
+            BlobAction::SwapMetadata {
+                container,
+                blob,
+                base: version.etag,
+                before,
+                metadata,
+                keeps_etag,
+            }
         } else {
-            let condition = Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() };
+            let condition =
+                Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() };
             BlobAction::SetMetadata { container, blob, condition, metadata }
         };
         match call.propose(action).await {
@@ -183,7 +206,8 @@ async fn change(
             done => return done,
         }
     }
-    Err(Error::new(Code::ServerBusy).because("The blob changed during every attempt to change its metadata."))
+    Err(Error::new(Code::ServerBusy)
+        .because("The blob changed during every attempt to change its metadata."))
 }
 
 #[cfg(test)]
@@ -192,7 +216,8 @@ mod tests {
 
     #[test]
     fn labels_and_metadata_come_apart_again() {
-        let metadata = vec![("tags".to_owned(), "mine".to_owned()), ("tier".to_owned(), "x".to_owned())];
+        let metadata =
+            vec![("tags".to_owned(), "mine".to_owned()), ("tier".to_owned(), "x".to_owned())];
         let tags = vec![("a b".to_owned(), "1=2+3".to_owned()), ("c".to_owned(), String::new())];
         for labels in [
             Labels::default(),
@@ -206,9 +231,14 @@ mod tests {
 
     #[test]
     fn tags_are_checked() {
-        let check = |text: &str| checked(read(text), Code::InvalidHeaderValue).map_err(|error| error.detail);
+        let check = |text: &str| {
+            checked(read(text), Code::InvalidHeaderValue).map_err(|error| error.detail)
+        };
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        assert_eq!(check("run=1&project=x%20y"), Ok(vec![pair("project", "x y"), pair("run", "1")]));
+        assert_eq!(
+            check("run=1&project=x%20y"),
+            Ok(vec![pair("project", "x y"), pair("run", "1")])
+        );
         for (bad, why) in [
             ("a=1&a=2", "`a` is there twice"),
             ("=1", "1 to 128 characters"),

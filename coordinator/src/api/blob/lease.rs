@@ -18,29 +18,31 @@ const BREAK_MAX: u32 = 60;
 const NAMED: &str = "x-ms-lease-id";
 
 pub async fn change(call: &Call<'_>) -> Result<HttpResponse, Error> {
-    let missing = |name: &str| Error::new(Code::MissingRequiredHeader).because(format!("{name} is missing."));
+    let missing =
+        |name: &str| Error::new(Code::MissingRequiredHeader).because(format!("{name} is missing."));
     let named = || id(call, NAMED)?.ok_or_else(|| missing(NAMED));
-    let (change, status) = match call.header("x-ms-lease-action").unwrap_or_default().to_lowercase().as_str()
-    {
-        "acquire" => {
-            let id = id(call, "x-ms-proposed-lease-id")?.unwrap_or_else(|| Uuid::new_v4().as_u128());
-            (LeaseChange::Acquire { id, seconds: seconds(call)? }, StatusCode::CREATED)
-        }
-        "renew" => (LeaseChange::Renew { id: named()? }, StatusCode::OK),
-        "change" => {
-            const TO: &str = "x-ms-proposed-lease-id";
-            let to = id(call, TO)?.ok_or_else(|| missing(TO))?;
-            (LeaseChange::Change { id: named()?, to }, StatusCode::OK)
-        }
-        "release" => (LeaseChange::Release { id: named()? }, StatusCode::OK),
-        "break" => (LeaseChange::Break { after: break_period(call)? }, StatusCode::ACCEPTED),
-        "" => return Err(missing("x-ms-lease-action")),
-        other => {
-            return Err(invalid(format!(
-                "x-ms-lease-action `{other}`: it is acquire, renew, change, release or break."
-            )));
-        }
-    };
+    let (change, status) =
+        match call.header("x-ms-lease-action").unwrap_or_default().to_lowercase().as_str() {
+            "acquire" => {
+                let id =
+                    id(call, "x-ms-proposed-lease-id")?.unwrap_or_else(|| Uuid::new_v4().as_u128());
+                (LeaseChange::Acquire { id, seconds: seconds(call)? }, StatusCode::CREATED)
+            }
+            "renew" => (LeaseChange::Renew { id: named()? }, StatusCode::OK),
+            "change" => {
+                const TO: &str = "x-ms-proposed-lease-id";
+                let to = id(call, TO)?.ok_or_else(|| missing(TO))?;
+                (LeaseChange::Change { id: named()?, to }, StatusCode::OK)
+            }
+            "release" => (LeaseChange::Release { id: named()? }, StatusCode::OK),
+            "break" => (LeaseChange::Break { after: break_period(call)? }, StatusCode::ACCEPTED),
+            "" => return Err(missing("x-ms-lease-action")),
+            other => {
+                return Err(invalid(format!(
+                    "x-ms-lease-action `{other}`: it is acquire, renew, change, release or break."
+                )));
+            }
+        };
     let blob = Some(call.blob.clone()).filter(|blob| !blob.is_empty());
     let condition = call.condition()?;
     let action = BlobAction::Lease { container: call.container.clone(), blob, condition, change };
@@ -50,7 +52,9 @@ pub async fn change(call: &Call<'_>) -> Result<HttpResponse, Error> {
     let mut response = respond::written(status, Some(version));
     let headers = response.headers_mut();
     match change {
-        LeaseChange::Acquire { id, .. } | LeaseChange::Renew { id } | LeaseChange::Change { to: id, .. } => {
+        LeaseChange::Acquire { id, .. }
+        | LeaseChange::Renew { id }
+        | LeaseChange::Change { to: id, .. } => {
             respond::set(headers, NAMED, &Uuid::from_u128(id).to_string());
         }
         LeaseChange::Break { .. } => respond::set(headers, "x-ms-lease-time", &seconds.to_string()),
@@ -100,8 +104,12 @@ impl Call<'_> {
 
     /// Refuses a write early if the blob's lease would make the state machine refuse it.
     pub fn check_lease_of_write(&self, lease: Option<&Lease>) -> Result<(), Error> {
-        let checked =
-            leases::check(lease, id(self, NAMED)?, (Leased::Blob, true), (self.api.storage.clock)());
+        let checked = leases::check(
+            lease,
+            id(self, NAMED)?,
+            (Leased::Blob, true),
+            (self.api.storage.clock)(),
+        );
         checked.map_err(|code| Refusal::new(RefusalCode::Lease(code)).into())
     }
 

@@ -1,4 +1,5 @@
-//! Parses the `multipart/mixed` body of a batch, in which each part is a request (`blob-wire.md` §9). Does no I/O.
+//! Parses the `multipart/mixed` body of a batch, in which each part is a request
+//! (`blob-wire.md` §9). Does no I/O.
 
 use super::error::{Code, Error};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
@@ -20,7 +21,8 @@ pub struct Part {
     pub headers: HeaderMap,
 }
 
-/// Extracts the boundary from a content type. Accepts only characters that need no escaping in a response.
+/// Extracts the boundary from a content type. Accepts only characters that need no escaping in a
+/// response.
 pub fn boundary(content_type: &str) -> Option<String> {
     let (kind, parameters) = content_type.split_once(';')?;
     if !kind.trim().eq_ignore_ascii_case("multipart/mixed") {
@@ -131,27 +133,38 @@ mod tests {
 
     #[test]
     fn parts_are_read() {
-        let body = "before\r\n--b\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\n\
-            DELETE /a/c/x%20y? HTTP/1.1\r\nx-ms-date: now\r\nContent-Length: 0\r\n\r\n\
-            --b \nContent-ID: 1\n\nDELETE /a/c/z?sv=1 HTTP/1.1\n\n--b--\r\nbehind";
+        let body = "before\r\n--b\r\nContent-Type: application/http\r\nContent-ID: \
+                    0\r\n\r\nDELETE /a/c/x%20y? HTTP/1.1\r\nx-ms-date: now\r\nContent-Length: \
+                    0\r\n\r\n--b \nContent-ID: 1\n\nDELETE /a/c/z?sv=1 HTTP/1.1\n\n--b--\r\nbehind";
         let parts = parse("b", body.as_bytes()).unwrap();
         assert_eq!(parts.len(), 2);
         assert_eq!((parts[0].path.as_str(), parts[0].query.as_str()), ("/a/c/x%20y", ""));
         assert_eq!(parts[0].headers.get("x-ms-date").unwrap(), "now");
         assert_eq!((parts[1].content_id.as_deref(), parts[1].query.as_str()), (Some("1"), "sv=1"));
         let many = format!("{}--b--", "--b\n\nDELETE /a/c/z HTTP/1.1\n\n".repeat(PARTS_MAX + 1));
-        for bad in ["", "--b--", "--b\n\nDELETE /a HTTP/1.1\n\n", "--b\n\nDELETE a HTTP/1.1\n--b--", &many] {
-            assert_eq!(parse("b", bad.as_bytes()).unwrap_err().code, Code::InvalidInput, "{bad:.40}");
+        for bad in
+            ["", "--b--", "--b\n\nDELETE /a HTTP/1.1\n\n", "--b\n\nDELETE a HTTP/1.1\n--b--", &many]
+        {
+            assert_eq!(
+                parse("b", bad.as_bytes()).unwrap_err().code,
+                Code::InvalidInput,
+                "{bad:.40}"
+            );
         }
     }
 
     #[test]
     fn a_part_is_no_larger_than_another_request() {
         let part = |query: &str, headers: &str| {
-            parse("b", format!("--b\n\nDELETE /a/c/z?{query} HTTP/1.1\n{headers}\n--b--").as_bytes())
+            parse(
+                "b",
+                format!("--b\n\nDELETE /a/c/z?{query} HTTP/1.1\n{headers}\n--b--").as_bytes(),
+            )
         };
         assert!(part("a", &"x: y\n".repeat(HEADERS_MAX)).is_ok());
-        assert!(part("a", &"x: y\n".repeat(HEADERS_MAX + 1)).unwrap_err().detail.contains("96 headers"));
+        assert!(
+            part("a", &"x: y\n".repeat(HEADERS_MAX + 1)).unwrap_err().detail.contains("96 headers")
+        );
         assert!(part(&"a&".repeat(PART_BYTES_MAX), "").unwrap_err().detail.contains("128 KiB"));
     }
 

@@ -1,5 +1,5 @@
-//! Resolves the target of a request or URL, and the rights of its credentials. Used for requests, for the sources of copies, and for URLs
-//! from cluster members.
+//! Resolves the target of a request or URL, and the rights of its credentials. Used for requests,
+//! for the sources of copies, and for URLs from cluster members.
 
 use super::{BlobApi, Head, people};
 use crate::auth::blob::{self as auth, Access, Denied, Level};
@@ -37,16 +37,19 @@ pub enum Unnamed {
 impl Named {
     pub async fn of(head: Head<'_>, api: &BlobApi) -> Result<Named, Unnamed> {
         let now = (api.storage.clock)();
-        let check = || auth::bearer(head.headers).map(|token| api.storage.backend.bearer(token, now));
+        let check =
+            || auth::bearer(head.headers).map(|token| api.storage.backend.bearer(token, now));
         let mut by_token = check();
-        // Catch up with the leader before rejecting a token: a lagging coordinator may not know it yet.
+        // Catch up with the leader before rejecting a token: a lagging coordinator may not know it
+        // yet.
         if matches!(by_token, Some(None)) {
             api.storage.backend.linearize().await?;
             by_token = check();
         }
         let bearer = by_token.as_ref().and_then(Option::as_ref);
-        let claimed =
-            bearer.map(|bearer| bearer.name.as_str()).or_else(|| auth::claimed_account(head.headers));
+        let claimed = bearer
+            .map(|bearer| bearer.name.as_str())
+            .or_else(|| auth::claimed_account(head.headers));
         let hints = Hints { host: head.host, claimed, default: &api.default_account };
         let is_account = |name: &str| api.storage.backend.account(name).is_some();
         let Address { account, container, blob } =
@@ -64,10 +67,15 @@ impl Named {
             secure: head.secure,
             peer: head.peer,
         };
-        let is_over =
-            || Denied::Failed("the token behind the user delegation key has ended or was revoked".into());
+        let is_over = || {
+            Denied::Failed(
+                "the token behind the user delegation key has ended or was revoked".into(),
+            )
+        };
         let delegate = auth::delegate(&credentials).transpose().and_then(|number| match number {
-            Some(number) if api.storage.backend.access(keys.id, number, now) != Some(Rights::All) => {
+            Some(number)
+                if api.storage.backend.access(keys.id, number, now) != Some(Rights::All) =>
+            {
                 Err(is_over())
             }
             _ => Ok(()),

@@ -1,4 +1,5 @@
-//! Maps a request to its operation and to the permissions that a signature needs (`blob-wire.md` §6, §7). Pure.
+//! Maps a request to its operation and to the permissions that a signature needs
+//! (`blob-wire.md` §6, §7). Pure.
 
 use super::error::{Code, Error};
 use crate::auth::blob::{Level, Needs};
@@ -55,11 +56,13 @@ pub struct Shape<'a> {
     pub comp: Option<&'a str>,
     pub blob_type: Option<&'a str>,
     pub copy_source: bool,
-    /// Whether `x-ms-requires-sync` is set. This header distinguishes the two operations that copy a whole blob.
+    /// Whether `x-ms-requires-sync` is set. This header distinguishes the two operations that copy
+    /// a whole blob.
     pub is_synchronous: bool,
     /// Whether the request names a snapshot or a version.
     pub past: bool,
-    /// Whether the request has the parameter `action` or `resource`, which belong to the API for accounts with directories.
+    /// Whether the request has the parameter `action` or `resource`, which belong to the API for
+    /// accounts with directories.
     pub has_directories: bool,
 }
 
@@ -89,15 +92,20 @@ impl Operation {
                 ("PUT", "service", "properties") => Ok(Operation::SetServiceProperties),
                 ("GET", "", "blobs") => Ok(Operation::FindBlobs),
                 ("POST", "service", "userdelegationkey") => Ok(Operation::UserDelegationKey),
-                // Also accept `restype=container`: the JavaScript SDK mistakes the account in a path for a container.
+                // Also accept `restype=container`: the JavaScript SDK mistakes the account in a
+                // path for a container.
                 ("POST", "" | "container", "batch") => Ok(Operation::Batch),
                 (_, _, "") => Err(Code::InvalidQueryParameterValue.into()),
-                _ => Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`"))),
+                _ => {
+                    Err(Error::not_implemented(&format!("service operation `{restype}` `{comp}`")))
+                }
             },
             Level::Container => match (shape.method, restype, comp) {
                 ("PUT", "container", "") => Ok(Operation::CreateContainer),
                 ("DELETE", "container", "") => Ok(Operation::DeleteContainer),
-                ("GET" | "HEAD", "container", "" | "metadata") => Ok(Operation::ContainerProperties),
+                ("GET" | "HEAD", "container", "" | "metadata") => {
+                    Ok(Operation::ContainerProperties)
+                }
                 ("PUT", "container", "metadata") => Ok(Operation::SetContainerMetadata),
                 ("GET", "container", "list") => Ok(Operation::ListBlobs),
                 ("GET", "container", "blobs") => Ok(Operation::FindBlobs),
@@ -109,10 +117,13 @@ impl Operation {
                 (_, "container", comp) => {
                     Err(Error::not_implemented(&format!("container operation `{comp}`")))
                 }
-                // Without `restype`, a path with a single segment names a blob of the root container.
+                // Without `restype`, a path with a single segment names a blob of the root
+                // container.
                 _ => Err(Error::not_implemented("the root container")),
             },
-            Level::Blob if restype == "account" && comp == "properties" => Ok(Operation::AccountInfo),
+            Level::Blob if restype == "account" && comp == "properties" => {
+                Ok(Operation::AccountInfo)
+            }
             Level::Blob => Operation::of_blob(shape, comp),
         }
     }
@@ -125,12 +136,16 @@ impl Operation {
                 Some("AppendBlob") if !shape.copy_source => Ok(Operation::PutAppendBlob),
                 Some("PageBlob") => Err(Error::not_implemented("blob type PageBlob")),
                 Some(_) => {
-                    let why = "x-ms-blob-type must be BlockBlob or AppendBlob, and BlockBlob with a source.";
+                    let why = "x-ms-blob-type must be BlockBlob or AppendBlob, and BlockBlob with \
+                               a source.";
                     Err(Error::new(Code::InvalidHeaderValue).because(why))
                 }
                 None if shape.copy_source && shape.is_synchronous => Ok(Operation::CopyBlobFromUrl),
                 None if shape.copy_source => Ok(Operation::CopyBlob),
-                None => Err(Error::new(Code::MissingRequiredHeader).because("x-ms-blob-type is missing.")),
+                None => {
+                    Err(Error::new(Code::MissingRequiredHeader)
+                        .because("x-ms-blob-type is missing."))
+                }
             },
             ("PUT", "block") if shape.copy_source => Ok(Operation::PutBlockFromUrl),
             ("PUT", "block") => Ok(Operation::PutBlock),
@@ -155,15 +170,20 @@ impl Operation {
 
     /// The permissions that the operation needs. `level` is the level that the request addresses.
     pub fn needs(self, level: Level) -> Needs {
-        let needs = |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
+        let needs =
+            |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
         let account = |needs| Needs { account_only: true, ..needs };
         match self {
             Operation::ListContainers => account(needs(Level::Service, "l")),
             // Any permission is enough.
-            Operation::AccountInfo => Needs { account_only: level == Level::Service, ..needs(level, ANY) },
+            Operation::AccountInfo => {
+                Needs { account_only: level == Level::Service, ..needs(level, ANY) }
+            }
             Operation::ServiceProperties => account(needs(Level::Service, "r")),
             Operation::SetServiceProperties => account(needs(Level::Service, "w")),
-            Operation::FindBlobs => Needs { account_only: level == Level::Service, ..needs(level, "f") },
+            Operation::FindBlobs => {
+                Needs { account_only: level == Level::Service, ..needs(level, "f") }
+            }
             // A signature must not be able to create further signatures.
             Operation::UserDelegationKey => account(needs(Level::Service, "")),
             // Each part of the batch is authorized separately.
@@ -176,7 +196,9 @@ impl Operation {
             Operation::LeaseContainer => account(needs(Level::Container, "wd")),
             Operation::LeaseBlob => needs(Level::Blob, "wd"),
             // Only the account's key allows these operations.
-            Operation::GetContainerAcl | Operation::SetContainerAcl => account(needs(Level::Container, "")),
+            Operation::GetContainerAcl | Operation::SetContainerAcl => {
+                account(needs(Level::Container, ""))
+            }
             Operation::ListBlobs => needs(Level::Container, "l"),
             Operation::PutBlob
             | Operation::PutBlockList
@@ -224,7 +246,13 @@ mod tests {
             ("GET", Level::Service, None, Some("list"), Ok(Operation::ListContainers)),
             ("POST", Level::Service, None, Some("batch"), Ok(Operation::Batch)),
             ("POST", Level::Service, container, Some("batch"), Ok(Operation::Batch)),
-            ("PUT", Level::Service, Some("service"), Some("properties"), Ok(Operation::SetServiceProperties)),
+            (
+                "PUT",
+                Level::Service,
+                Some("service"),
+                Some("properties"),
+                Ok(Operation::SetServiceProperties),
+            ),
             ("GET", Level::Service, None, Some("blobs"), Ok(Operation::FindBlobs)),
             ("PUT", Level::Container, container, None, Ok(Operation::CreateContainer)),
             ("HEAD", Level::Container, container, None, Ok(Operation::ContainerProperties)),
@@ -240,7 +268,11 @@ mod tests {
             ("GET", Level::Blob, Some("account"), Some("properties"), Ok(Operation::AccountInfo)),
         ];
         for (method, level, restype, comp, expected) in cases {
-            assert_eq!(of(method, level, restype, comp), expected, "{method} {level:?} {restype:?} {comp:?}");
+            assert_eq!(
+                of(method, level, restype, comp),
+                expected,
+                "{method} {level:?} {restype:?} {comp:?}"
+            );
         }
     }
 }

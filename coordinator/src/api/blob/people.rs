@@ -1,4 +1,5 @@
-//! Containers owned by users. A container belongs to its creator, and [`crate::auth::rights`] defines other users' access.
+//! Containers owned by users. A container belongs to its creator, and [`crate::auth::rights`]
+//! defines other users' access.
 
 use super::{BlobApi, reserved};
 use crate::auth::blob::{Access, Denied};
@@ -7,8 +8,8 @@ use crate::data::container_rights::allows;
 use crate::engine::Unavailable;
 use lote_shared::model::{AccountId, Owner};
 
-/// Returns the name of an implicit access policy that all containers of `owner` have. A signature with this policy stops working if another
-/// owner recreates the container.
+/// Returns the name of an implicit access policy that all containers of `owner` have. A signature
+/// with this policy stops working if another owner recreates the container.
 pub fn policy_of(owner: &Owner) -> String {
     format!("lote-{}", owner.tag())
 }
@@ -22,12 +23,15 @@ pub async fn access(
 ) -> Result<Result<Access, Denied>, Unavailable> {
     let Some(name) = name else { return Ok(Ok(Access::limited("lf", "s"))) };
     let backend = &api.storage.backend;
-    // If the container is unknown, catch up with the leader: another coordinator may have just created it.
+    // If the container is unknown, catch up with the leader: another coordinator may have just
+    // created it.
     if backend.read(|blobs| blobs.container(account, name).is_ok()) != Some(true) {
         backend.linearize().await?;
     }
     let judged = backend.read(|blobs| match blobs.container(account, name) {
-        Err(_) => reserved::check_new(name, Some(user)).map(|()| Access::Container).map_err(Denied::Others),
+        Err(_) => reserved::check_new(name, Some(user))
+            .map(|()| Access::Container)
+            .map_err(Denied::Others),
         Ok(container) if allows(container, Right::Change, person) => Ok(Access::Container),
         Ok(container) if allows(container, Right::Read, person) => Ok(Access::limited("rlf", "co")),
         Ok(container) => Err(Denied::Others(refusal(

@@ -29,7 +29,8 @@ pub async fn set(call: &Call<'_>, body: &mut Body) -> Result<HttpResponse, Error
     let condition = call.condition()?;
     let policies = xml::parse_policies(&body.read(BODY_MAX).await?)?;
     check(&policies)?;
-    let action = BlobAction::ContainerPolicies { name: call.container.clone(), condition, policies };
+    let action =
+        BlobAction::ContainerPolicies { name: call.container.clone(), condition, policies };
     answer(StatusCode::OK, call.propose(action).await?)
 }
 

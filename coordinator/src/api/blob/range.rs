@@ -6,8 +6,8 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unsatisfiable;
 
-/// Resolves a range header for a blob of `size` bytes; `None` means the whole blob. As on Azure, a header that is neither `bytes=a-b` nor
-/// `bytes=a-` is ignored.
+/// Resolves a range header for a blob of `size` bytes; `None` means the whole blob. As on Azure, a
+/// header that is neither `bytes=a-b` nor `bytes=a-` is ignored.
 pub fn resolve(header: Option<&str>, size: u64) -> Result<Option<Range<u64>>, Unsatisfiable> {
     let Some((start, end)) = header.and_then(parse) else { return Ok(None) };
     if start >= size {
@@ -18,7 +18,8 @@ pub fn resolve(header: Option<&str>, size: u64) -> Result<Option<Range<u64>>, Un
 
 fn parse(header: &str) -> Option<(u64, Option<u64>)> {
     let (start, end) = header.trim().strip_prefix("bytes=")?.split_once('-')?;
-    let number = |text: &str| text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())?;
+    let number =
+        |text: &str| text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())?;
     let start: u64 = number(start)?;
     match end {
         "" => Some((start, None)),

@@ -1,6 +1,7 @@
 //! The container names that Lote reserves, and the rules for who may own them. Does no I/O.
 //!
-//! Lote writes to these containers by default, so a person who owned one would get other users' files.
+//! Lote writes to these containers by default, so a person who owned one would get other users'
+//! files.
 
 pub use crate::state::blobs::owners::SNAPSHOTS;
 use lote_shared::model::file::FILES_PREFIX;
@@ -26,7 +27,8 @@ pub fn applications_of(user: Option<u32>) -> String {
     user.map_or_else(|| APPLICATIONS.to_owned(), |user| format!("{APPLICATIONS}-{user}"))
 }
 
-/// Refuses a name that a person may not give to a new container. `user` is the person's id, if it is known.
+/// Refuses a name that a person may not give to a new container. `user` is the person's id, if it
+/// is known.
 pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
     let is_own = name.starts_with(FILES_PREFIX)
         || (user.is_some() && (name == applications_of(user) || name == snapshots_of(user)));
@@ -34,16 +36,19 @@ pub fn check_new(name: &str, user: Option<u32>) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "There is no container `{name}`, and people cannot create it: Lote uses `{RESULTS}` and the names that begin with `{PREFIX}`. Choose another name."
+        "There is no container `{name}`, and people cannot create it: Lote uses `{RESULTS}` and \
+         the names that begin with `{PREFIX}`. Choose another name."
     ))
 }
 
-/// Refuses to let the account use a default container that a person owns. Earlier releases allowed such ownership.
+/// Refuses to let the account use a default container that a person owns. Earlier releases allowed
+/// such ownership.
 pub fn check_owner(name: &str, owner: Option<&str>) -> Result<(), String> {
     match owner.filter(|_| [RESULTS, APPLICATIONS, SNAPSHOTS].contains(&name)) {
         None => Ok(()),
         Some(owner) => Err(format!(
-            "The container `{name}` belongs to `{owner}`, who could read and change what is stored there. Copy its files to another container and delete it."
+            "The container `{name}` belongs to `{owner}`, who could read and change what is \
+             stored there. Copy its files to another container and delete it."
         )),
     }
 }
@@ -57,7 +62,8 @@ mod tests {
         for name in ["thesis", "results-2", "lote-files-ab12", "lote-applications-1000"] {
             assert_eq!(check_new(name, Some(1000)), Ok(()), "{name}");
         }
-        for name in ["results", "lote-applications", "lote-applications-1001", "lote-results-1001"] {
+        for name in ["results", "lote-applications", "lote-applications-1001", "lote-results-1001"]
+        {
             assert!(check_new(name, Some(1000)).unwrap_err().contains(name));
         }
         assert!(check_new(APPLICATIONS, None).is_err());
@@ -66,6 +72,9 @@ mod tests {
     #[test]
     fn the_account_does_not_use_a_default_container_that_a_person_owns() {
         assert!(check_owner("results", Some("bob")).unwrap_err().contains("belongs to `bob`"));
-        assert_eq!((check_owner("results", None), check_owner("thesis", Some("bob"))), (Ok(()), Ok(())));
+        assert_eq!(
+            (check_owner("results", None), check_owner("thesis", Some("bob"))),
+            (Ok(()), Ok(()))
+        );
     }
 }

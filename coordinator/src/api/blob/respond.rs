@@ -89,7 +89,9 @@ pub fn error_body(error: &Error, request_id: &str, now: Timestamp) -> Vec<u8> {
 
 /// Sets a header, unless the value is not a valid header value.
 pub fn set(headers: &mut HeaderMap, name: &str, value: &str) {
-    if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value)) {
+    if let (Ok(name), Ok(value)) =
+        (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+    {
         headers.insert(name, value);
     }
 }
@@ -165,7 +167,8 @@ impl BlobFacts {
         }
     }
 
-    /// Writes the headers of GET and HEAD. With `part`, only a range is sent, so the whole blob's MD5 goes into a different header.
+    /// Writes the headers of GET and HEAD. With `part`, only a range is sent, so the whole blob's
+    /// MD5 goes into a different header.
     pub fn write(&self, headers: &mut HeaderMap, overrides: Option<&Overrides>, part: bool) {
         version_headers(headers, self.version);
         set(headers, "accept-ranges", "bytes");
@@ -204,7 +207,11 @@ impl BlobFacts {
             }
         }
         if let Some(md5) = stored.content_md5 {
-            set(headers, if part { "x-ms-blob-content-md5" } else { "content-md5" }, &STANDARD.encode(md5));
+            set(
+                headers,
+                if part { "x-ms-blob-content-md5" } else { "content-md5" },
+                &STANDARD.encode(md5),
+            );
         }
     }
 }

@@ -43,13 +43,18 @@ pub async fn run(call: &Call<'_>) -> Result<HttpResponse, Error> {
             let tags = Labels::tags(&blob.metadata);
             !tags.is_empty() && expression.holds(&container.name, &tags)
         };
-        // A long expression is slow for each blob, so a time limit ends the page. Clients then request the next page.
+        // A long expression is slow for each blob, so a time limit ends the page. Clients then
+        // request the next page.
         let mut turn = Turn::begin();
-        let page = blobs.search(call.account.id, only, from, (max, || turn.is_over()), is_seen, is_wanted);
+        let page =
+            blobs.search(call.account.id, only, from, (max, || turn.is_over()), is_seen, is_wanted);
         let found = page.items.into_iter().map(|(container, name, blob)| TaggedBlob {
             container: container.name.to_string(),
             name: name.to_owned(),
-            tags: Labels::tags(&blob.metadata).into_iter().filter(|(key, _)| expression.names(key)).collect(),
+            tags: Labels::tags(&blob.metadata)
+                .into_iter()
+                .filter(|(key, _)| expression.names(key))
+                .collect(),
         });
         Ok::<_, Error>((found.collect::<Vec<_>>(), page.next))
     });

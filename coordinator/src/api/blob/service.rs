@@ -1,5 +1,5 @@
-//! An account's service properties. They are stored and returned, but have no effect, so a request that enables a guarantee which Lote
-//! cannot give is refused.
+//! An account's service properties. They are stored and returned, but have no effect, so a request
+//! that enables a guarantee which Lote cannot give is refused.
 
 use super::body::Body;
 use super::call::Call;
@@ -43,7 +43,13 @@ struct Logging {
 impl Default for Logging {
     fn default() -> Logging {
         let retention_policy = Retention::default();
-        Logging { version: "1.0".to_owned(), delete: false, read: false, write: false, retention_policy }
+        Logging {
+            version: "1.0".to_owned(),
+            delete: false,
+            read: false,
+            write: false,
+            retention_policy,
+        }
     }
 }
 
@@ -101,7 +107,8 @@ fn bad(why: impl Into<String>) -> Error {
 impl Properties {
     fn parse(body: &[u8]) -> Result<Properties, Error> {
         let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
-        quick_xml::de::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| bad(error.to_string()))
+        quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| bad(error.to_string()))
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -121,7 +128,9 @@ impl Properties {
             }
         }
         match self.cors.as_ref().map_or(0, |cors| cors.cors_rule.len()) {
-            rules if rules > RULES_MAX => Err(bad(format!("{rules} CorsRules; there can be {RULES_MAX}."))),
+            rules if rules > RULES_MAX => {
+                Err(bad(format!("{rules} CorsRules; there can be {RULES_MAX}.")))
+            }
             _ => Ok(()),
         }
     }
@@ -210,11 +219,15 @@ mod tests {
         let rules = format!("<Cors>{}</Cors>", "<CorsRule/>".repeat(6));
         for (part, why) in [
             (
-                "<DeleteRetentionPolicy><Enabled>true</Enabled><Days>5</Days></DeleteRetentionPolicy>",
+                "<DeleteRetentionPolicy><Enabled>true</Enabled><Days>5</Days></\
+                 DeleteRetentionPolicy>",
                 "soft delete",
             ),
             ("<StaticWebsite><Enabled>true</Enabled></StaticWebsite>", "static website"),
-            ("<Logging><RetentionPolicy><Enabled>true</Enabled></RetentionPolicy></Logging>", "needs Days"),
+            (
+                "<Logging><RetentionPolicy><Enabled>true</Enabled></RetentionPolicy></Logging>",
+                "needs Days",
+            ),
             (&rules, "6 CorsRules"),
         ] {
             let given = Properties::parse(format!("<{ROOT}>{part}</{ROOT}>").as_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! Structured bodies: content in segments, each with its CRC-64, followed by a CRC-64 of the whole content. Pure.
+//! Structured bodies: content in segments, each with its CRC-64, followed by a CRC-64 of the whole
+//! content. Pure.
 //!
 //! ```text
 //!   1 version · 8 length of the message · 2 properties · 2 number of segments
@@ -69,14 +70,16 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Decodes the next bytes of the body. A segment's content is returned before its checksum is verified.
+    /// Decodes the next bytes of the body. A segment's content is returned before its checksum is
+    /// verified.
     pub fn push(&mut self, mut bytes: Bytes) -> Result<Vec<Bytes>, Error> {
         self.seen = self.seen.saturating_add(bytes.len() as u64);
         let mut content = Vec::new();
         while !bytes.is_empty() {
             let wanted = match self.next {
                 Next::Content(left) => {
-                    let length = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
+                    let length =
+                        usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
                     let piece = bytes.split_to(length);
                     self.segment.write(&piece);
                     self.message.write(&piece);
@@ -121,7 +124,8 @@ impl Decoder {
             }
             Next::SegmentSum => {
                 check(&self.segment, bytes.get_u64_le())?;
-                self.next = if self.number == self.segments { Next::MessageSum } else { Next::SegmentHead };
+                self.next =
+                    if self.number == self.segments { Next::MessageSum } else { Next::SegmentHead };
             }
             Next::MessageSum => {
                 check(&self.message, bytes.get_u64_le())?;
@@ -187,7 +191,9 @@ impl Encoder {
 
     /// Length of the body.
     pub fn encoded_length(&self) -> u64 {
-        (MESSAGE_HEAD + SUM) as u64 + u64::from(self.segments) * (SEGMENT_HEAD + SUM) as u64 + self.length
+        (MESSAGE_HEAD + SUM) as u64
+            + u64::from(self.segments) * (SEGMENT_HEAD + SUM) as u64
+            + self.length
     }
 
     /// Returns the bytes that precede the content, or the whole body if the content is empty.
@@ -207,7 +213,8 @@ impl Encoder {
     pub fn push(&mut self, mut bytes: Bytes) -> Vec<Bytes> {
         let mut body = Vec::new();
         while !bytes.is_empty() && self.left_of_segment > 0 {
-            let length = usize::try_from(self.left_of_segment).map_or(bytes.len(), |n| n.min(bytes.len()));
+            let length =
+                usize::try_from(self.left_of_segment).map_or(bytes.len(), |n| n.min(bytes.len()));
             let piece = bytes.split_to(length);
             self.segment.write(&piece);
             self.message.write(&piece);
@@ -269,7 +276,8 @@ mod tests {
     #[test]
     fn bytes_of_a_short_message() {
         let sum = "8898790a86148bae";
-        let hex: String = encode(b"123456789", 4).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex: String =
+            encode(b"123456789", 4).iter().map(|byte| format!("{byte:02x}")).collect();
         let content = "313233343536373839";
         let head = format!("01{}01000100", "3000000000000000");
         assert_eq!(hex, format!("{head}01000900000000000000{content}{sum}{sum}"));
@@ -294,7 +302,10 @@ mod tests {
             assert!(decode(&damaged, 7).is_err(), "at {at}");
             assert!(decode(&body[..at], 7).is_err(), "cut at {at}");
         }
-        assert_eq!(decode(&[body.as_slice(), b"x"].concat(), 5).unwrap_err().code, Code::InvalidInput);
+        assert_eq!(
+            decode(&[body.as_slice(), b"x"].concat(), 5).unwrap_err().code,
+            Code::InvalidInput
+        );
         let mut damaged = body;
         damaged[25] ^= 1;
         assert_eq!(decode(&damaged, 100).unwrap_err().code, Code::Crc64Mismatch);

@@ -1,4 +1,5 @@
-//! Checksums of uploads and downloads: MD5, and the CRC-64/NVME that Azure uses (eight bytes, little-endian).
+//! Checksums of uploads and downloads: MD5, and the CRC-64/NVME that Azure uses (eight bytes,
+//! little-endian).
 
 use super::call::Call;
 use super::error::{Code, Error};
@@ -18,7 +19,10 @@ pub struct SumKinds {
 
 impl SumKinds {
     pub fn begin(self) -> Running {
-        Running { md5: self.md5.then(Md5::new), crc64: self.crc64.then(crc64fast_nvme::Digest::new) }
+        Running {
+            md5: self.md5.then(Md5::new),
+            crc64: self.crc64.then(crc64fast_nvme::Digest::new),
+        }
     }
 }
 
@@ -81,7 +85,8 @@ impl Sums {
         running.end()
     }
 
-    /// The checksums to compute for verification. The response to a request with an MD5 has both kinds.
+    /// The checksums to compute for verification. The response to a request with an MD5 has both
+    /// kinds.
     pub fn wanted(&self) -> SumKinds {
         SumKinds { md5: self.md5.is_some(), crc64: self.crc64.is_some() || self.md5.is_some() }
     }

@@ -1,4 +1,5 @@
-//! End-to-end tests of the Blob interface in one process, with a real chunk store, real records and signed requests.
+//! End-to-end tests of the Blob interface in one process, with a real chunk store, real records and
+//! signed requests.
 
 mod appends;
 mod batches;

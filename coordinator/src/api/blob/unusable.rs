@@ -1,4 +1,5 @@
-//! Refuses requests with headers that Lote cannot honour. Ignoring such a header would change the request's meaning. Does no I/O.
+//! Refuses requests with headers that Lote cannot honour. Ignoring such a header would change the
+//! request's meaning. Does no I/O.
 
 use super::call::text;
 use super::error::{Code, Error};
@@ -22,7 +23,8 @@ pub fn refuse(headers: &HeaderMap, operation: Operation) -> Result<(), Error> {
     refuse_unsupported(headers, operation)
 }
 
-/// Refuses a condition, lease or checksum that is not ASCII, because [`text`] would treat it as absent.
+/// Refuses a condition, lease or checksum that is not ASCII, because [`text`] would treat it as
+/// absent.
 fn refuse_unreadable(headers: &HeaderMap) -> Result<(), Error> {
     const PARTS: [&str; 5] = ["-if-", "-condition-", "-lease-", "-md5", "-crc64"];
     let guards = |name: &str| {

@@ -20,7 +20,8 @@ use super::search::TaggedBlob;
 pub const BLOCKS_MAX: usize = 50_000;
 
 /// The characters that are percent-encoded in a name.
-const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const NAME: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// Characters that a header can contain but XML cannot, even when escaped.
 pub const IMPOSSIBLE: [char; 2] = ['\u{FFFE}', '\u{FFFF}'];
@@ -51,9 +52,11 @@ impl Document {
         self.event(Event::End(BytesEnd::new(name)));
     }
 
-    /// Writes an element with text. Characters that XML cannot hold are replaced, or no client could read the document.
+    /// Writes an element with text. Characters that XML cannot hold are replaced, or no client
+    /// could read the document.
     pub fn leaf(&mut self, name: &str, text: &str) {
-        let impossible = |c: char| (c < ' ' && !matches!(c, '\t' | '\n' | '\r')) || IMPOSSIBLE.contains(&c);
+        let impossible =
+            |c: char| (c < ' ' && !matches!(c, '\t' | '\n' | '\r')) || IMPOSSIBLE.contains(&c);
         let replaced = text.contains(impossible).then(|| text.replace(impossible, "\u{FFFD}"));
         self.open(name, &[]);
         self.event(Event::Text(BytesText::new(replaced.as_deref().unwrap_or(text))));
@@ -71,7 +74,8 @@ impl Document {
 
     /// Writes a name. If XML cannot hold the name, percent-encodes it and marks it as encoded.
     pub fn name(&mut self, element: &str, name: &str) {
-        let impossible = |c: char| c < ' ' || matches!(c, '\u{7F}'..='\u{9F}') || IMPOSSIBLE.contains(&c);
+        let impossible =
+            |c: char| c < ' ' || matches!(c, '\u{7F}'..='\u{9F}') || IMPOSSIBLE.contains(&c);
         if name.contains(impossible) {
             self.open(element, &[("Encoded", "true")]);
             self.event(Event::Text(BytesText::new(&utf8_percent_encode(name, NAME).to_string())));
@@ -213,7 +217,8 @@ pub fn parse_key_info(body: &[u8]) -> Result<(Option<Timestamp>, Timestamp), Err
     let text = std::str::from_utf8(body).map_err(|error| bad(error.to_string()))?;
     let given: KeyInfo = quick_xml::de::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| bad(error.to_string()))?;
-    let time = |text: &str| Timestamp::parse(text).ok_or_else(|| bad(format!("`{text}` is no time.")));
+    let time =
+        |text: &str| Timestamp::parse(text).ok_or_else(|| bad(format!("`{text}` is no time.")));
     let start = given.start.filter(|text| !text.is_empty());
     Ok((start.map(|text| time(&text)).transpose()?, time(&given.expiry)?))
 }
@@ -251,16 +256,18 @@ pub fn parse_policies(body: &[u8]) -> Result<Vec<AccessPolicy>, Error> {
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
-    // Check the root element: any other document would parse as an empty list and remove all policies.
+    // Check the root element: any other document would parse as an empty list and remove all
+    // policies.
     if root(text).is_none_or(|root| root != "SignedIdentifiers") {
         return Err(bad("It is no SignedIdentifiers.".to_owned()));
     }
-    let given: SignedIdentifiers = quick_xml::de::from_str(text).map_err(|error| bad(error.to_string()))?;
+    let given: SignedIdentifiers =
+        quick_xml::de::from_str(text).map_err(|error| bad(error.to_string()))?;
     let time = |name: &str, text: Option<String>| match text.filter(|text| !text.is_empty()) {
         None => Ok(None),
-        Some(text) => {
-            Timestamp::parse(&text).map(Some).ok_or_else(|| bad(format!("{name} `{text}` is no time.")))
-        }
+        Some(text) => Timestamp::parse(&text)
+            .map(Some)
+            .ok_or_else(|| bad(format!("{name} `{text}` is no time."))),
     };
     let policy = |given: SignedIdentifier| {
         let policy = given.access_policy.unwrap_or_default();
@@ -338,7 +345,13 @@ pub fn containers(url: &str, query: &ListQuery, entries: &[ContainerEntry], next
 /// One entry of a blob listing: a blob with its properties, or a prefix (`None`).
 pub type BlobEntry = (String, Option<BlobFacts>);
 
-pub fn blobs(url: &str, container: &str, query: &ListQuery, entries: &[BlobEntry], next: &str) -> Vec<u8> {
+pub fn blobs(
+    url: &str,
+    container: &str,
+    query: &ListQuery,
+    entries: &[BlobEntry],
+    next: &str,
+) -> Vec<u8> {
     let mut document = Document::new();
     document.open("EnumerationResults", &[("ServiceEndpoint", url), ("ContainerName", container)]);
     query.echo(&mut document);
@@ -374,7 +387,8 @@ fn blob(document: &mut Document, name: &str, facts: &BlobFacts, query: &ListQuer
     let md5 = headers.content_md5.map(|md5| STANDARD.encode(md5));
     document.leaf("Content-MD5", md5.as_deref().unwrap_or_default());
     document.leaf("Cache-Control", headers.cache_control.as_deref().unwrap_or_default());
-    document.leaf("Content-Disposition", headers.content_disposition.as_deref().unwrap_or_default());
+    document
+        .leaf("Content-Disposition", headers.content_disposition.as_deref().unwrap_or_default());
     document.leaf("BlobType", facts.blob_type());
     let Labels { tier, tier_changed, tags } = &facts.labels;
     document.leaf("AccessTier", tier.as_deref().unwrap_or(DEFAULT_TIER));
@@ -425,7 +439,10 @@ pub fn found(url: &str, expression: &str, found: &[TaggedBlob], next: &str) -> V
     document.finish()
 }
 
-pub fn block_list(committed: Option<&[(String, u64)]>, uncommitted: Option<&[(String, u64)]>) -> Vec<u8> {
+pub fn block_list(
+    committed: Option<&[(String, u64)]>,
+    uncommitted: Option<&[(String, u64)]>,
+) -> Vec<u8> {
     let mut document = Document::new();
     document.open("BlockList", &[]);
     for (element, blocks) in [("CommittedBlocks", committed), ("UncommittedBlocks", uncommitted)] {
@@ -492,7 +509,9 @@ pub fn parse_block_list(body: &[u8]) -> Result<Vec<(Source, String)>, Error> {
                     blocks.push((source, std::mem::take(&mut id)));
                 }
             }
-            Event::Empty(element) if depth == 0 && !rooted && element.name().as_ref() == "BlockList" => {
+            Event::Empty(element)
+                if depth == 0 && !rooted && element.name().as_ref() == "BlockList" =>
+            {
                 rooted = true
             }
             Event::Empty(_) | Event::CData(_) => return Err(bad("A block id is missing.")),
@@ -538,9 +557,14 @@ mod tests {
             "<BlockList><Latest/></BlockList>",
             "<BlockList>QUE=</BlockList>",
         ] {
-            assert_eq!(parse_block_list(bad.as_bytes()).unwrap_err().code, Code::InvalidXmlDocument, "{bad}");
+            assert_eq!(
+                parse_block_list(bad.as_bytes()).unwrap_err().code,
+                Code::InvalidXmlDocument,
+                "{bad}"
+            );
         }
-        let many = format!("<BlockList>{}</BlockList>", "<Latest>AA==</Latest>".repeat(BLOCKS_MAX + 1));
+        let many =
+            format!("<BlockList>{}</BlockList>", "<Latest>AA==</Latest>".repeat(BLOCKS_MAX + 1));
         assert_eq!(parse_block_list(many.as_bytes()).unwrap_err().code, Code::BlockListTooLong);
     }
 
@@ -553,7 +577,8 @@ mod tests {
         let text = text.strip_prefix("<?xml version=\"1.0\" encoding=\"utf-8\"?>").unwrap();
         assert_eq!(
             text,
-            "<Name>a&lt;b&gt;&amp;&quot;c&quot; +%41 ä</Name><Name Encoded=\"true\">a%01b/c%25%0A</Name>"
+            "<Name>a&lt;b&gt;&amp;&quot;c&quot; +%41 ä</Name><Name \
+             Encoded=\"true\">a%01b/c%25%0A</Name>"
         );
     }
 

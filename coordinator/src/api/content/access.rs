@@ -21,8 +21,9 @@ pub struct Target {
     pub only_if_new: bool,
 }
 
-/// Checks the signature in the URL's query for one operation. `peer` is where the caller connects from, for signatures that are bound to
-/// addresses. The connection between members is encrypted and counts as https.
+/// Checks the signature in the URL's query for one operation. `peer` is where the caller connects
+/// from, for signatures that are bound to addresses. The connection between members is encrypted
+/// and counts as https.
 pub async fn open(
     api: &BlobApi,
     url: &str,
@@ -31,7 +32,15 @@ pub async fn open(
 ) -> Result<Target, Error> {
     let Parts { host, path, query, .. } = address::split(url).ok_or(Error::NotOurs)?;
     let headers = HeaderMap::new();
-    let head = Head { method: "GET", path, query, headers: &headers, host: Some(host), secure: true, peer };
+    let head = Head {
+        method: "GET",
+        path,
+        query,
+        headers: &headers,
+        host: Some(host),
+        secure: true,
+        peer,
+    };
     let named = Named::of(head, api).await.map_err(|unnamed| match unnamed {
         Unnamed::NotText => Error::Invalid(unnamed.to_string()),
         Unnamed::NoAccount(_) => Error::NotOurs,

@@ -18,12 +18,17 @@ impl Server<'_> {
         facts: ResultFacts,
     ) -> Result<Response, Error> {
         self.secure(manifest).await?;
-        let (account, actions) = self.ask_slot(producer, ticket, |slot| slot.store(manifest, facts)).await?;
+        let (account, actions) =
+            self.ask_slot(producer, ticket, |slot| slot.store(manifest, facts)).await?;
         self.propose_in_order(account, actions.map_err(refused)?).await
     }
 
     /// Refuses a result before its upload takes room on this coordinator's disk.
-    pub(super) async fn check_room(&self, ticket: &ResultTicket, bytes: u64) -> Result<Response, Error> {
+    pub(super) async fn check_room(
+        &self,
+        ticket: &ResultTicket,
+        bytes: u64,
+    ) -> Result<Response, Error> {
         let look = |slot: ResultSlot| {
             (slot.preparation(), bytes.saturating_sub(slot.stored_bytes()), slot.container)
         };
@@ -44,8 +49,9 @@ impl Server<'_> {
         kind: ResultKind,
         reason: &str,
     ) -> Result<Response, Error> {
-        let (account, actions) =
-            self.ask_slot(ticket.producer, Some(ticket), |slot| slot.note_unsent(kind, reason)).await?;
+        let (account, actions) = self
+            .ask_slot(ticket.producer, Some(ticket), |slot| slot.note_unsent(kind, reason))
+            .await?;
         self.propose_in_order(account, actions).await
     }
 
@@ -55,10 +61,12 @@ impl Server<'_> {
         ticket: Option<&ResultTicket>,
         ask: impl FnOnce(ResultSlot) -> T,
     ) -> Result<(AccountId, T), Error> {
-        let (peer, engine) = self.caller.peer.zip(self.api.storage.backend.engine()).ok_or(Error::Fenced)?;
+        let (peer, engine) =
+            self.caller.peer.zip(self.api.storage.backend.engine()).ok_or(Error::Fenced)?;
         self.linearize().await?;
         engine.read(|cluster| {
-            let slot = cluster.result_slot(producer, ticket, &peer.to_string()).ok_or(Error::Fenced)?;
+            let slot =
+                cluster.result_slot(producer, ticket, &peer.to_string()).ok_or(Error::Fenced)?;
             Ok((slot.account, ask(slot)))
         })
     }
@@ -70,7 +78,9 @@ impl Server<'_> {
     ) -> Result<Response, Error> {
         for action in actions {
             let reply = self.api.storage.propose(account, action, None).await;
-            let Err(refusal) = reply.map_err(|error| Error::Busy(error.to_string()))? else { continue };
+            let Err(refusal) = reply.map_err(|error| Error::Busy(error.to_string()))? else {
+                continue;
+            };
             match refusal.code {
                 // Another request or a delivery has made the same change.
                 RefusalCode::ContainerAlreadyExists | RefusalCode::BlobNotFound => {}

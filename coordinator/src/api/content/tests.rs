@@ -53,7 +53,8 @@ async fn what_was_put_over_http_is_fetched_chunk_by_chunk() {
         assert_eq!(blob.manifest.length, size as u64);
         client.fetch(&store, &blob.manifest).await.unwrap();
         assert!(read::read_all(&store, &blob.manifest, u64::MAX).unwrap() == data, "size {size}");
-        // All chunks are local, so the client sends no request and succeeds although the peer is gone.
+        // All chunks are local, so the client sends no request and succeeds although the peer is
+        // gone.
         let mut gone = Client::new(tokio::io::duplex(10).0);
         gone.fetch(&store, &blob.manifest).await.unwrap();
     }
@@ -70,10 +71,13 @@ async fn content_goes_up_without_what_is_there_and_is_committed() {
         let (manifest, ()) = FileWriter::new(&store, ()).copy_from(data.as_slice()).unwrap();
         let mut client = connect(&rig);
         client.give(&store, &manifest).await.unwrap();
-        let headers = BlobHeaders { content_type: Some("text/plain".into()), ..BlobHeaders::default() };
+        let headers =
+            BlobHeaders { content_type: Some("text/plain".into()), ..BlobHeaders::default() };
         let target = url(&rig, "cont/out", "w");
-        let etag =
-            client.commit(&target, &manifest, headers, vec![("k".into(), "v".into())], None).await.unwrap();
+        let etag = client
+            .commit(&target, &manifest, headers, vec![("k".into(), "v".into())], None)
+            .await
+            .unwrap();
         let get = rig.get("/acct/cont/out").await;
         assert!(get.body == data);
         assert_eq!(get.header("etag"), format!("\"{etag}\""));
@@ -87,8 +91,9 @@ async fn credentials_are_checked_as_over_http() {
     rig.create("cont").await;
     rig.put("/acct/cont/b", &[], b"data").await;
     let mut client = connect(&rig);
-    let denied =
-        |result: Result<Blob, fetch::Error>| matches!(result, Err(fetch::Error::Refused(Error::Denied(_))));
+    let denied = |result: Result<Blob, fetch::Error>| {
+        matches!(result, Err(fetch::Error::Refused(Error::Denied(_))))
+    };
     assert!(denied(client.resolve(&url(&rig, "cont/b", "l")).await));
     assert!(denied(client.resolve("http://127.0.0.1/acct/cont/b").await));
     assert!(denied(client.resolve(&url(&rig, "other/b", "r")).await));
@@ -125,10 +130,12 @@ async fn a_manifest_that_is_not_true_is_refused() {
     let (_folder, store) = cache();
     let data = bytes(3 * CHUNK, 5);
     let (good, ()) = FileWriter::new(&store, ()).copy_from(data.as_slice()).unwrap();
-    let (other, ()) = FileWriter::new(&store, ()).copy_from(bytes(3 * CHUNK, 6).as_slice()).unwrap();
+    let (other, ()) =
+        FileWriter::new(&store, ()).copy_from(bytes(3 * CHUNK, 6).as_slice()).unwrap();
     let mut client = connect(&rig);
     let target = url(&rig, "cont/out", "w");
-    let nothing_there = client.commit(&target, &good, BlobHeaders::default(), Vec::new(), None).await;
+    let nothing_there =
+        client.commit(&target, &good, BlobHeaders::default(), Vec::new(), None).await;
     assert!(matches!(nothing_there, Err(fetch::Error::Refused(Error::Missing(_)))));
     client.give(&store, &good).await.unwrap();
     for bad in [
@@ -156,13 +163,15 @@ async fn a_manifest_that_is_not_true_is_refused() {
 async fn wrong_bytes_are_never_kept() {
     let rig = Rig::new();
     let (_folder, store) = cache();
-    let (manifest, ()) = FileWriter::new(&store, ()).copy_from(bytes(200_000, 7).as_slice()).unwrap();
+    let (manifest, ()) =
+        FileWriter::new(&store, ()).copy_from(bytes(200_000, 7).as_slice()).unwrap();
     let (mut good, seal) = store.read(manifest.root).unwrap();
     good[150_000] ^= 1;
     // The server refuses a wrong chunk from a client.
     let (mut near, mut far) = tokio::io::duplex(1 << 20);
     let trailer = seal.encode();
-    let put = Request::Put { id: manifest.root, length: good.len() as u32, trailer: trailer.clone() };
+    let put =
+        Request::Put { id: manifest.root, length: good.len() as u32, trailer: trailer.clone() };
     data::send(&mut near, &put).await.unwrap();
     near.write_all(&good).await.unwrap();
     let ended = conversation(&mut far, &rig.api, Caller::default()).await;
@@ -185,7 +194,8 @@ async fn wrong_bytes_are_never_kept() {
 #[actix_rt::test]
 async fn nonsense_on_the_wire_ends_the_conversation() {
     let rig = Rig::new();
-    for garbage in [b"\xFF\xFF\xFF\xFF".as_slice(), b"\0\0\0\x04\x09\x09\x09\x09", b"\0\0\x10\0abc"] {
+    for garbage in [b"\xFF\xFF\xFF\xFF".as_slice(), b"\0\0\0\x04\x09\x09\x09\x09", b"\0\0\x10\0abc"]
+    {
         let (mut near, mut far) = tokio::io::duplex(1 << 20);
         near.write_all(garbage).await.unwrap();
         near.shutdown().await.unwrap();

@@ -27,7 +27,8 @@ pub fn subscriptions(ask: &Ask<'_>, path: &[String]) -> Result<Said, Error> {
             })))
         }
         [_, subscription, providers, rest @ ..] if providers.eq_ignore_ascii_case("providers") => {
-            let found = provider(&format!("/subscriptions/{subscription}/providers/Microsoft.Batch"));
+            let found =
+                provider(&format!("/subscriptions/{subscription}/providers/Microsoft.Batch"));
             match rest {
                 [] => Ok(Said::ok(json!({ "value": [found] }))),
                 [name] if name.eq_ignore_ascii_case("microsoft.batch") => Ok(Said::ok(found)),
@@ -38,7 +39,8 @@ pub fn subscriptions(ask: &Ask<'_>, path: &[String]) -> Result<Said, Error> {
     }
 }
 
-/// Describes the Batch resource provider, Lote's only provider. Terraform and `az` check that a subscription may use it.
+/// Describes the Batch resource provider, Lote's only provider. Terraform and `az` check that a
+/// subscription may use it.
 pub fn provider(id: &str) -> Value {
     let kinds = ["batchAccounts", "batchAccounts/pools", "batchAccounts/applications"];
     let kinds = kinds
@@ -78,10 +80,13 @@ pub fn keys(ask: &Ask<'_>) -> Result<Said, Error> {
         cluster.account(ask.caller.account).map(|account| account.keys.clone()).unwrap_or_default()
     });
     let shown = |at: usize| keys.get(at).or(keys.first()).map(|key| STANDARD.encode(key));
-    Ok(Said::ok(json!({ "accountName": ask.caller.name, "primary": shown(0), "secondary": shown(1) })))
+    Ok(Said::ok(
+        json!({ "accountName": ask.caller.name, "primary": shown(0), "secondary": shown(1) }),
+    ))
 }
 
-/// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is accepted too.
+/// Lists the VM sizes that have the same cores and memory as on Azure. Any other size name is
+/// accepted too.
 pub fn sizes() -> Value {
     let catalogue = Catalogue::default();
     let size = |name: &str| {

@@ -1,4 +1,5 @@
-//! Applications and their packages. Adding a version returns a URL; the client uploads the zip there and then activates the version.
+//! Applications and their packages. Adding a version returns a URL; the client uploads the zip
+//! there and then activates the version.
 
 use super::{Ask, Said};
 use crate::api::batch::errors::{Code, Error};
@@ -15,17 +16,28 @@ use serde_json::{Value, json};
 /// How long an upload URL is valid.
 const UPLOAD_MS: u64 = 4 * 60 * 60 * 1000;
 
-/// Routes a request for applications. `given` holds the path's segments, and `names` holds them in lower case.
-pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str]) -> Result<Said, Error> {
+/// Routes a request for applications. `given` holds the path's segments, and `names` holds them in
+/// lower case.
+pub async fn answer(
+    ask: &Ask<'_>,
+    method: &str,
+    names: &[&str],
+    given: &[&str],
+) -> Result<Said, Error> {
     let Some(name) = given.first() else {
         let all = ask.api.engine.read(|cluster| {
-            cluster.applications(ask.caller.account).map(|record| shown(ask, record)).collect::<Vec<_>>()
+            cluster
+                .applications(ask.caller.account)
+                .map(|record| shown(ask, record))
+                .collect::<Vec<_>>()
         });
         return Ok(Said::ok(json!({ "value": all })));
     };
-    let id = ApplicationId::new(name).map_err(|error| Error::property("name", name, error.to_string()))?;
+    let id = ApplicationId::new(name)
+        .map_err(|error| Error::property("name", name, error.to_string()))?;
     let version = given.get(2).map(|text| {
-        PackageVersion::new(text).map_err(|error| Error::property("version", text, error.to_string()))
+        PackageVersion::new(text)
+            .map_err(|error| Error::property("version", text, error.to_string()))
     });
     let version = version.transpose()?;
     match (method, names, version) {
@@ -46,8 +58,11 @@ pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str])
         ("DELETE", [_], _) => delete(ask, &id, PackageChange::Remove).await,
         ("GET", [_, "versions"], _) => {
             let record = found(ask, &id)?;
-            let all: Vec<Value> =
-                record.packages.iter().map(|package| package_shown(ask, &record, &package.version)).collect();
+            let all: Vec<Value> = record
+                .packages
+                .iter()
+                .map(|package| package_shown(ask, &record, &package.version))
+                .collect();
             Ok(Said::ok(json!({ "value": all })))
         }
         ("GET", [_, "versions", _], Some(version)) => {
@@ -63,7 +78,11 @@ pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str])
         ("POST", [_, "versions", _, "activate"], Some(version)) => {
             let blob = blob_name(&id, &version);
             let account = ask.caller.account;
-            if !ask.api.engine.read(|cluster| cluster.blobs().blob(account, APPLICATIONS, &blob).is_ok()) {
+            if !ask
+                .api
+                .engine
+                .read(|cluster| cluster.blobs().blob(account, APPLICATIONS, &blob).is_ok())
+            {
                 let why = "Its zip is not there yet: upload it to the package's storageUrl first.";
                 return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
             }
@@ -84,7 +103,8 @@ pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str])
 }
 
 fn found(ask: &Ask<'_>, id: &ApplicationId) -> Result<ApplicationRecord, Error> {
-    let record = ask.api.engine.read(|cluster| cluster.application(ask.caller.account, id).cloned());
+    let record =
+        ask.api.engine.read(|cluster| cluster.application(ask.caller.account, id).cloned());
     record.ok_or_else(|| Code::ApplicationNotFound.into())
 }
 
@@ -101,7 +121,8 @@ async fn delete(ask: &Ask<'_>, id: &ApplicationId, change: PackageChange) -> Res
     }
 }
 
-/// Parses the requested change and the new default version. An empty string, as Terraform sends it, means no default version.
+/// Parses the requested change and the new default version. An empty string, as Terraform sends it,
+/// means no default version.
 fn settings(ask: &Ask<'_>) -> Result<(PackageChange, Option<PackageVersion>), Error> {
     let wanted = &ask.body["properties"];
     let default_version = match wanted["defaultVersion"].as_str() {
@@ -109,7 +130,10 @@ fn settings(ask: &Ask<'_>) -> Result<(PackageChange, Option<PackageVersion>), Er
         Some("") => Some(None),
         Some(text) => {
             let version = PackageVersion::new(text);
-            Some(Some(version.map_err(|error| Error::property("defaultVersion", text, error.to_string()))?))
+            Some(Some(
+                version
+                    .map_err(|error| Error::property("defaultVersion", text, error.to_string()))?,
+            ))
         }
     };
     let change = PackageChange::Settings {
@@ -126,7 +150,8 @@ async fn change(ask: &Ask<'_>, id: &ApplicationId, settings: PackageChange) -> R
 }
 
 async fn make_container(ask: &Ask<'_>) -> Result<(), Error> {
-    let create = BlobAction::ContainerCreate { name: APPLICATIONS.to_owned(), metadata: Vec::new() };
+    let create =
+        BlobAction::ContainerCreate { name: APPLICATIONS.to_owned(), metadata: Vec::new() };
     match ask.api.engine.propose(ask.caller.account, Action::Blob(Box::new(create))).await? {
         Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => Err(refusal.into()),
         _ => ask.api.engine.read(|cluster| results::check_use(cluster, &ask.caller, APPLICATIONS)),
@@ -162,7 +187,8 @@ fn package_shown(ask: &Ask<'_>, record: &ApplicationRecord, version: &PackageVer
     })
 }
 
-/// The signed URL of a package's zip, usable without a key. A read-only caller gets a read-only URL.
+/// The signed URL of a package's zip, usable without a key. A read-only caller gets a read-only
+/// URL.
 fn storage_url(ask: &Ask<'_>, blob: &str, expiry: Timestamp) -> Option<String> {
     let account = ask.caller.account;
     let key = ask.api.engine.read(|cluster| cluster.account(account)?.keys.first().cloned())?;

@@ -49,7 +49,8 @@ fn storage_suffix(endpoint: &str, domain: Option<&str>) -> String {
 }
 
 pub async fn tenants() -> HttpResponse {
-    HttpResponse::Ok().json(json!({ "value": [{ "id": format!("/tenants/{NONE}"), "tenantId": NONE }] }))
+    HttpResponse::Ok()
+        .json(json!({ "value": [{ "id": format!("/tenants/{NONE}"), "tenantId": NONE }] }))
 }
 
 #[cfg(test)]

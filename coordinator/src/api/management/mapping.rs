@@ -1,4 +1,5 @@
-//! Converts a pool between the JSON of the management interface and that of the Azure Batch API. Pure.
+//! Converts a pool between the JSON of the management interface and that of the Azure Batch API.
+//! Pure.
 
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::remove_secrets;
@@ -34,7 +35,8 @@ const SAID: [&str; 10] = [
     "provisioningState",
     "provisioningStateTransitionTime",
 ];
-/// Properties that are spelled differently: their model, their Batch name, and their management name.
+/// Properties that are spelled differently: their model, their Batch name, and their management
+/// name.
 const NAMES: [(&str, &str, &str); 6] = [
     ("BatchPoolEndpointConfiguration", "inboundNATPools", "inboundNatPools"),
     ("BatchVmImageReference", "virtualMachineImageId", "id"),
@@ -98,7 +100,8 @@ enum To {
     Management,
 }
 
-/// Converts the property names and enum values in `value` to the spelling of the interface `to`. Leaves user-provided text unchanged.
+/// Converts the property names and enum values in `value` to the spelling of the interface `to`.
+/// Leaves user-provided text unchanged.
 fn spell(value: &mut Value, kind: &Type, to: To) {
     match (kind, value) {
         (Type::Model(model), Value::Object(members)) => {
@@ -116,7 +119,9 @@ fn spell(value: &mut Value, kind: &Type, to: To) {
                 renamed().for_each(|(_, there, here)| rename(members, there, here));
             }
         }
-        (Type::List(kind), Value::Array(items)) => items.iter_mut().for_each(|item| spell(item, kind, to)),
+        (Type::List(kind), Value::Array(items)) => {
+            items.iter_mut().for_each(|item| spell(item, kind, to))
+        }
         (Type::Enum(name), Value::String(text)) => {
             let words: &[&str] = match to {
                 To::Batch => schema().values(name),
@@ -139,7 +144,8 @@ fn rename(members: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// Converts a management body into a Batch body. Unknown properties are passed on, so that the Batch API names them in its error.
+/// Converts a management body into a Batch body. Unknown properties are passed on, so that the
+/// Batch API names them in its error.
 pub fn to_batch(body: &Value) -> Result<Value, Error> {
     let mut given = match &body["properties"] {
         Value::Object(given) => given.clone(),
@@ -185,9 +191,12 @@ pub fn to_batch(body: &Value) -> Result<Value, Error> {
         };
         let fixed = &scale["fixedScale"];
         let formula = &scale["autoScale"];
-        for name in
-            ["targetDedicatedNodes", "targetLowPriorityNodes", "resizeTimeout", "nodeDeallocationOption"]
-        {
+        for name in [
+            "targetDedicatedNodes",
+            "targetLowPriorityNodes",
+            "resizeTimeout",
+            "nodeDeallocationOption",
+        ] {
             take(fixed, name, name);
         }
         take(formula, "formula", "autoScaleFormula");
@@ -269,10 +278,11 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
             }),
         );
     }
-    let packages = pool["applicationPackageReferences"].as_array().into_iter().flatten().map(|package| {
-        let name = package["applicationId"].as_str().unwrap_or_default();
-        json!({ "id": format!("{scope}/applications/{name}"), "version": package["version"] })
-    });
+    let packages =
+        pool["applicationPackageReferences"].as_array().into_iter().flatten().map(|package| {
+            let name = package["applicationId"].as_str().unwrap_or_default();
+            json!({ "id": format!("{scope}/applications/{name}"), "version": package["version"] })
+        });
     let packages: Vec<Value> = packages.collect();
     if !packages.is_empty() {
         set("applicationPackages", packages.into());
@@ -288,7 +298,8 @@ pub fn from_batch(scope: &str, pool: &Value) -> Value {
     }
     if pool["identity"].is_object() {
         let assigned = pool["identity"]["userAssignedIdentities"].as_array().into_iter().flatten();
-        let assigned = assigned.filter_map(|one| Some((one["resourceId"].as_str()?.to_owned(), json!({}))));
+        let assigned =
+            assigned.filter_map(|one| Some((one["resourceId"].as_str()?.to_owned(), json!({}))));
         let assigned: Map<String, Value> = assigned.collect();
         shown["identity"] = json!({ "type": pool["identity"]["type"] });
         if !assigned.is_empty() {
@@ -324,7 +335,10 @@ fn says_the_same(name: &str, wanted: &Value, known: &Value) -> bool {
         }
         (Value::Array(wanted), Value::Array(known)) => {
             wanted.len() == known.len()
-                && wanted.iter().zip(known).all(|(wanted, known)| says_the_same(name, wanted, known))
+                && wanted
+                    .iter()
+                    .zip(known)
+                    .all(|(wanted, known)| says_the_same(name, wanted, known))
         }
         (Value::Array(wanted), Value::Null) => wanted.is_empty(),
         (Value::String(wanted), Value::String(known)) if ANY_CASE.contains(&name) => {
@@ -356,7 +370,8 @@ mod tests {
         assert_eq!(properties["taskSchedulingPolicy"]["nodeFillType"], "Spread");
         // Only the interface's own values are capitalised, not names chosen by users.
         assert_eq!(
-            properties["deploymentConfiguration"]["virtualMachineConfiguration"]["imageReference"]["offer"],
+            properties["deploymentConfiguration"]["virtualMachineConfiguration"]["imageReference"]
+                ["offer"],
             "pool"
         );
         let back = to_batch(&shown).unwrap();
@@ -436,7 +451,8 @@ mod tests {
     #[test]
     fn what_nobody_knows_is_passed_on() {
         let back =
-            to_batch(&json!({"properties": {"certificates": [{"id": "c"}], "displayName": null}})).unwrap();
+            to_batch(&json!({"properties": {"certificates": [{"id": "c"}], "displayName": null}}))
+                .unwrap();
         assert_eq!(back, json!({"certificates": [{"id": "c"}]}));
     }
 }

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 /// Maximum number of Batch pages that are combined into one list.
 const PAGES_MAX: usize = 100;
-/// The property that says what happens to tasks on removed nodes. Its value is not stored with the pool.
+/// The property that says what happens to tasks on removed nodes. Its value is not stored with the
+/// pool.
 const DEALLOCATION: &str = "nodeDeallocationOption";
 /// Properties that the Azure Batch API changes through separate resize and autoscale operations.
 const SCALE: [&str; 7] = [
@@ -24,8 +25,14 @@ const SCALE: [&str; 7] = [
     "autoScaleEvaluationInterval",
 ];
 
-/// Routes a request for pools. `given` holds the path's segments, and `names` the same in lower case.
-pub async fn answer(ask: &Ask<'_>, method: &str, names: &[&str], given: &[&str]) -> Result<Said, Error> {
+/// Routes a request for pools. `given` holds the path's segments, and `names` the same in lower
+/// case.
+pub async fn answer(
+    ask: &Ask<'_>,
+    method: &str,
+    names: &[&str],
+    given: &[&str],
+) -> Result<Said, Error> {
     let name = given.first().copied().unwrap_or_default();
     match (method, names) {
         ("GET", []) => list(ask).await,
@@ -90,7 +97,8 @@ async fn put(ask: &Ask<'_>, name: &str) -> Result<Said, Error> {
     }
 }
 
-/// Updates only the properties that differ from the current pool, because some cannot change while the pool has nodes.
+/// Updates only the properties that differ from the current pool, because some cannot change while
+/// the pool has nodes.
 async fn change(ask: &Ask<'_>, name: &str, current: &Value) -> Result<Said, Error> {
     let wanted = mapping::to_batch(&ask.body)?;
     let kept = ask.api.engine.read(|cluster| lookup::pool(cluster, ask.caller.account, name))?;
@@ -132,17 +140,20 @@ async fn change(ask: &Ask<'_>, name: &str, current: &Value) -> Result<Said, Erro
     shown(ask, name).await
 }
 
-/// Whether `wanted` differs from the pool's start task. A start task is replaced as a whole, so an omitted property counts as removed.
+/// Whether `wanted` differs from the pool's start task. A start task is replaced as a whole, so an
+/// omitted property counts as removed.
 fn is_new_start_task(wanted: &Value, kept: &PoolView) -> Result<bool, Error> {
     let body = json!({ "startTask": wanted }).to_string();
     let patch = requests::pool::patch(body.as_bytes())?;
     Ok(patch.start_task.is_some_and(|wanted| wanted != kept.record.spec.start_task))
 }
 
-/// Adds the stored registry passwords to a pool's JSON, so that a comparison detects a changed password.
+/// Adds the stored registry passwords to a pool's JSON, so that a comparison detects a changed
+/// password.
 fn with_passwords(pool: &Value, kept: &PoolView) -> Value {
     let mut pool = pool.clone();
-    let shown = pool.pointer_mut("/virtualMachineConfiguration/containerConfiguration/containerRegistries");
+    let shown =
+        pool.pointer_mut("/virtualMachineConfiguration/containerConfiguration/containerRegistries");
     let shown = shown.and_then(Value::as_array_mut).into_iter().flatten();
     for (shown, registry) in shown.zip(&kept.record.spec.registries) {
         if let Some(shown) = shown.as_object_mut().filter(|_| !registry.password.is_empty()) {
@@ -161,22 +172,29 @@ async fn delete(ask: &Ask<'_>, name: &str) -> Result<Said, Error> {
     Ok(under_way(ask, name))
 }
 
-/// Builds the 202 response for a deletion in progress. Clients poll its `location` until the pool is gone.
+/// Builds the 202 response for a deletion in progress. Clients poll its `location` until the pool
+/// is gone.
 fn under_way(ask: &Ask<'_>, name: &str) -> Said {
     let subscription = ask.scope.split('/').nth(2).unwrap_or_default();
     let address = format!(
-        "{}/subscriptions/{subscription}/providers/Microsoft.Batch/locations/{}/poolOperationResults/{name}?api-version=2024-07-01",
+        "{}/subscriptions/{subscription}/providers/Microsoft.Batch/locations/{}/\
+         poolOperationResults/{name}?api-version=2024-07-01",
         batch::base(ask.request),
         super::accounts::LOCATION,
     );
-    Said { headers: vec![("location", address), ("retry-after", "1".to_owned())], ..Said::empty(202) }
+    Said {
+        headers: vec![("location", address), ("retry-after", "1".to_owned())],
+        ..Said::empty(202)
+    }
 }
 
 /// Reports the progress of a pool's deletion.
 pub async fn deletion(ask: &Ask<'_>, name: &str) -> Result<Said, Error> {
     match ask.perform(Operation::PoolGet, &[name], &Value::Null).await {
         Ok(_) => Ok(under_way(ask, name)),
-        Err(error) if error.code == Code::PoolNotFound => Ok(Said::ok(json!({ "status": "Succeeded" }))),
+        Err(error) if error.code == Code::PoolNotFound => {
+            Ok(Said::ok(json!({ "status": "Succeeded" })))
+        }
         Err(error) => Err(error),
     }
 }

@@ -1,4 +1,5 @@
-//! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for operators. Signed like a Batch request.
+//! `/lote/account/keys`: the keys of the caller's account. `/lote/accounts`: all accounts, for
+//! operators. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::Error;
@@ -10,7 +11,9 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_api::accounts::{AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey};
+use lote_api::accounts::{
+    AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey,
+};
 use lote_shared::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -44,11 +47,17 @@ fn keys_of(api: &BatchApi, account: AccountId) -> Vec<Vec<u8>> {
 
 fn shown(api: &BatchApi, account: AccountId) -> AccountKeys {
     let keys = keys_of(api, account);
-    let keys = keys.iter().enumerate().map(|(at, key)| KeySummary { id: id_of(key), is_newest: at == 0 });
+    let keys =
+        keys.iter().enumerate().map(|(at, key)| KeySummary { id: id_of(key), is_newest: at == 0 });
     AccountKeys { keys: keys.collect() }
 }
 
-async fn change(api: &BatchApi, account: AccountId, change: KeyChange, good: Value) -> HttpResponse {
+async fn change(
+    api: &BatchApi,
+    account: AccountId,
+    change: KeyChange,
+    good: Value,
+) -> HttpResponse {
     match api.engine.propose(account, Action::AccountKeys { change }).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(good),
         Ok(Err(refusal)) => refuse(&refusal.into()),
@@ -125,7 +134,9 @@ async fn add_account(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpR
     }
     // An existing account keeps its key, so the key shows whether the account is new.
     let is_new = api.engine.read(|cluster| {
-        cluster.account_by_name(&name).is_some_and(|(_, account)| account.keys.first() == Some(&key))
+        cluster
+            .account_by_name(&name)
+            .is_some_and(|(_, account)| account.keys.first() == Some(&key))
     });
     if is_new {
         HttpResponse::Ok().json(NewAccount { name: name.clone(), key: STANDARD.encode(&key) })
@@ -154,15 +165,20 @@ async fn disallow(names: web::Path<(String, String)>, api: web::Data<BatchApi>) 
 }
 
 /// Changes an account's list of operating-system users.
-async fn change_users((name, _): &(String, String), api: &BatchApi, change: AccessChange) -> HttpResponse {
-    let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id)) else {
+async fn change_users(
+    (name, _): &(String, String),
+    api: &BatchApi,
+    change: AccessChange,
+) -> HttpResponse {
+    let Some(account) = api.engine.read(|cluster| cluster.account_by_name(name).map(|(id, _)| id))
+    else {
         return refuse(&Error::property("name", name, "there is no such account"));
     };
     match api.engine.propose(account, Action::AccessChange { change }).await {
         Ok(Ok(_)) => {
-            let users = api
-                .engine
-                .read(|cluster| cluster.account_users(account).map(str::to_owned).collect::<Vec<_>>());
+            let users = api.engine.read(|cluster| {
+                cluster.account_users(account).map(str::to_owned).collect::<Vec<_>>()
+            });
             HttpResponse::Ok().json(json!({ "name": name, "users": users }))
         }
         Ok(Err(refusal)) => refuse(&refusal.into()),

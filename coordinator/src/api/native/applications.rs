@@ -1,5 +1,6 @@
-//! `/lote/applications`: manages application packages for the CLI; the Azure Batch API can only read them. Signed like a Batch request. The
-//! client uploads a package's zip as a blob first, then activates the package here.
+//! `/lote/applications`: manages application packages for the CLI; the Azure Batch API can only
+//! read them. Signed like a Batch request. The client uploads a package's zip as a blob first, then
+//! activates the package here.
 
 use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
@@ -35,8 +36,18 @@ pub fn service(config: &mut web::ServiceConfig) {
         .page(For::May(Right::See), Method::GET, "/lote/applications", list)
         .page(For::May(Right::Add), Method::POST, "/lote/applications/{id}", settings)
         .page(For::May(Right::Add), Method::DELETE, "/lote/applications/{id}", remove)
-        .page(For::May(Right::Add), Method::POST, "/lote/applications/{id}/versions/{version}", activate)
-        .page(For::May(Right::Add), Method::DELETE, "/lote/applications/{id}/versions/{version}", delete);
+        .page(
+            For::May(Right::Add),
+            Method::POST,
+            "/lote/applications/{id}/versions/{version}",
+            activate,
+        )
+        .page(
+            For::May(Right::Add),
+            Method::DELETE,
+            "/lote/applications/{id}/versions/{version}",
+            delete,
+        );
 }
 
 #[derive(Debug, Deserialize)]
@@ -81,11 +92,13 @@ fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary 
 async fn list(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {
     let account = caller.account;
     let all = api.engine.read(|cluster| {
-        let shown =
-            |record| shown(record, owner(cluster, account, record).map(|owner| owner.name).as_deref());
+        let shown = |record| {
+            shown(record, owner(cluster, account, record).map(|owner| owner.name).as_deref())
+        };
         cluster.applications(account).map(shown).collect()
     });
-    HttpResponse::Ok().json(ApplicationList { applications: all, container: Some(container_of(&caller)) })
+    HttpResponse::Ok()
+        .json(ApplicationList { applications: all, container: Some(container_of(&caller)) })
 }
 
 async fn change(
@@ -98,8 +111,9 @@ async fn change(
     let made = named(id).and_then(|application| {
         api.engine.read(|cluster| {
             // An application without packages has no owner, so no ownership check applies.
-            let record =
-                cluster.application(account, &application).filter(|known| !known.packages.is_empty());
+            let record = cluster
+                .application(account, &application)
+                .filter(|known| !known.packages.is_empty());
             record.map_or(Ok(()), |record| {
                 let owner = owner(cluster, account, record);
                 let who = caller.who(cluster);
@@ -132,10 +146,14 @@ async fn activate(
         let container = container_of(caller);
         let blob = blob_name(application, &version);
         api.engine.read(|cluster| super::results::check_use(cluster, caller, &container))?;
-        let is_there =
-            api.engine.read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
+        let is_there = api
+            .engine
+            .read(|cluster| cluster.blobs().blob(caller.account, &container, &blob).is_ok());
         if !is_there {
-            let why = format!("Its zip has to be blob `{blob}` of container `{container}` first; `lote app package add` uploads it.");
+            let why = format!(
+                "Its zip has to be blob `{blob}` of container `{container}` first; `lote app \
+                 package add` uploads it."
+            );
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         }
         Ok(PackageChange::Activate { version, container, blob, is_default: body.is_default })
@@ -143,7 +161,11 @@ async fn activate(
     .await
 }
 
-async fn delete(caller: Caller, path: web::Path<(String, String)>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn delete(
+    caller: Caller,
+    path: web::Path<(String, String)>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let (id, text) = path.into_inner();
     change(caller, &api, &id, |_, _| Ok(PackageChange::Delete { version: version(&text)? })).await
 }

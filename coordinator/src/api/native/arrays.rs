@@ -1,5 +1,6 @@
-//! `/lote/jobs/{job}/array`: adds one task for every number of a range, for `lote job submit --array`. Signed like a Batch request. The
-//! added tasks are ordinary tasks of the job; the cluster state stores their shared settings once.
+//! `/lote/jobs/{job}/array`: adds one task for every number of a range, for
+//! `lote job submit --array`. Signed like a Batch request. The added tasks are ordinary tasks of
+//! the job; the cluster state stores their shared settings once.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -38,7 +39,8 @@ pub(super) struct Array {
 
 impl Array {
     pub(super) fn into_tasks(mut self) -> Result<TaskArray, Error> {
-        let invalid = |name, value: u32, reason| Err(Error::property(name, &value.to_string(), reason));
+        let invalid =
+            |name, value: u32, reason| Err(Error::property(name, &value.to_string(), reason));
         if self.step == 0 {
             return invalid("step", 0, "it must be at least 1");
         }
@@ -51,7 +53,8 @@ impl Array {
                 .with("PropertyName", "task.id"));
         }
         let task = task::add(Value::Object(self.task).to_string().as_bytes())?;
-        let numbers = SteppedRange { first: self.first, step: self.step, count: steps.saturating_add(1) };
+        let numbers =
+            SteppedRange { first: self.first, step: self.step, count: steps.saturating_add(1) };
         Ok(TaskArray { numbers, task })
     }
 }
@@ -75,7 +78,8 @@ async fn add(
     }
 }
 
-/// Returns how many tasks of an array are still to be added to the job; they are added automatically.
+/// Returns how many tasks of an array are still to be added to the job; they are added
+/// automatically.
 async fn left(
     Caller { account, .. }: Caller,
     job: web::Path<String>,
@@ -88,8 +92,9 @@ async fn tasks_left(api: &BatchApi, account: AccountId, job: &str) -> HttpRespon
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
-    let left =
-        api.engine.read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));
+    let left = api
+        .engine
+        .read(|cluster| lookup::job_key(cluster, account, job).map(|job| cluster.array_left(job)));
     match left {
         Ok(left) => HttpResponse::Ok().json(ArrayProgress { tasks_to_come: left }),
         Err(error) => refuse(&error),

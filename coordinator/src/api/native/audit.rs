@@ -31,7 +31,11 @@ struct AuditQuery {
     job: Option<String>,
 }
 
-async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(
+    caller: Caller,
+    wanted: web::Query<AuditQuery>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     if let Err(error) = api.engine.linearize().await {
         return refuse(&error.into());
     }
@@ -46,8 +50,9 @@ async fn list(caller: Caller, wanted: web::Query<AuditQuery>, api: web::Data<Bat
 /// Reads the matching audit entries from the store, newest first.
 fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry> {
     let most = wanted.most.unwrap_or(SHOWN_MAX).min(SHOWN_MAX);
-    let (who, numbers) =
-        engine.read(|cluster| (caller.who(cluster), cluster.audit_rows().take(KEPT_MAX).collect::<Vec<_>>()));
+    let (who, numbers) = engine.read(|cluster| {
+        (caller.who(cluster), cluster.audit_rows().take(KEPT_MAX).collect::<Vec<_>>())
+    });
     let entries = numbers.into_iter().filter_map(|number| {
         let row = engine.cold(&keys::audit(number)).ok()??;
         codec::decode::<Noted>(ROW_VERSION, &row, ROW_BYTES_MAX).ok()
@@ -61,7 +66,8 @@ fn find(engine: &Engine, caller: &Caller, wanted: &AuditQuery) -> Vec<AuditEntry
         Who::Account => noted.account == caller.account,
         Who::Person(person) => {
             let owns = |cluster: &Cluster| {
-                let job = cluster.job_by_id(noted.account, &JobId::new(&noted.deed.object).ok()?)?;
+                let job =
+                    cluster.job_by_id(noted.account, &JobId::new(&noted.deed.object).ok()?)?;
                 cluster.exact_owner(job.key).map(|owner| owner == *person)
             };
             noted.deed.agent == Agent::Person(person.name.clone())

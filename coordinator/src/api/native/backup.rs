@@ -1,8 +1,10 @@
-//! `/lote/backup/…`: serves `lote backup` the data of a running coordinator. Signed like a Batch request.
+//! `/lote/backup/…`: serves `lote backup` the data of a running coordinator. Signed like a Batch
+//! request.
 //!
-//! The client fetches the snapshot first, then the chunks named in its manifests. All those chunks exist: a chunk is on disk before its
-//! manifest is proposed, and no coordinator collects garbage while a backup is fetching. The client can verify all data: the snapshot ends
-//! with a hash, and a chunk's name is derived from its content.
+//! The client fetches the snapshot first, then the chunks named in its manifests. All those chunks
+//! exist: a chunk is on disk before its manifest is proposed, and no coordinator collects garbage
+//! while a backup is fetching. The client can verify all data: the snapshot ends with a hash, and a
+//! chunk's name is derived from its content.
 
 use super::members::{Admin, change};
 use super::status::StatusSources;
@@ -19,7 +21,8 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Number of polls after which the snapshot is requested again, in case Raft was busy with another snapshot.
+/// Number of polls after which the snapshot is requested again, in case Raft was busy with another
+/// snapshot.
 const ASK_AGAIN_AFTER: u32 = 50;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Number of polls after which the wait for a snapshot times out.
@@ -31,7 +34,8 @@ const PIECE: usize = 256 * 1024;
 pub struct Sources {
     /// The coordinator's data folder.
     pub folder: PathBuf,
-    /// The chunk store. Reads fall back to other coordinators, because each coordinator stores only some chunks.
+    /// The chunk store. Reads fall back to other coordinators, because each coordinator stores only
+    /// some chunks.
     pub chunks: ChunkStore,
     /// Used to defer the removal of chunks during a backup.
     pub upkeep: Upkeep,
@@ -47,7 +51,8 @@ pub fn service(config: &mut web::ServiceConfig, sources: Sources) {
 }
 
 fn failed(why: impl std::fmt::Display) -> HttpResponse {
-    let body = serde_json::json!({ "code": "BackupFailed", "message": { "value": why.to_string() } });
+    let body =
+        serde_json::json!({ "code": "BackupFailed", "message": { "value": why.to_string() } });
     HttpResponse::ServiceUnavailable().json(body)
 }
 
@@ -75,7 +80,9 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
             let Some(path) = newest_snapshot(&sources.folder) else { continue };
             // A newer snapshot may have just replaced this file; the next iteration finds it.
             let Ok(file) = std::fs::File::open(&path) else { continue };
-            return HttpResponse::Ok().content_type("application/octet-stream").streaming(pieces(file));
+            return HttpResponse::Ok()
+                .content_type("application/octet-stream")
+                .streaming(pieces(file));
         }
         if let Some(why) = status.snapshot_trouble {
             return failed(why);
@@ -90,7 +97,8 @@ async fn snapshot(watch: web::Data<StatusSources>, sources: web::Data<Sources>) 
     failed("no snapshot was made in time")
 }
 
-/// Streams a file, reading it on the blocking pool. The open file stays readable even if it is deleted during the transfer.
+/// Streams a file, reading it on the blocking pool. The open file stays readable even if it is
+/// deleted during the transfer.
 fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std::io::Error>> {
     futures::stream::try_unfold(file, |mut file| async move {
         let read = move || {
@@ -99,7 +107,8 @@ fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std:
             piece.truncate(length);
             Ok::<_, std::io::Error>((piece, file))
         };
-        let (piece, file) = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
+        let (piece, file) =
+            tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
         Ok((!piece.is_empty()).then(|| (Bytes::from(piece), file)))
     })
 }
@@ -107,7 +116,9 @@ fn pieces(file: std::fs::File) -> impl futures::Stream<Item = Result<Bytes, std:
 /// Returns a chunk in its on-disk format, trailer included.
 async fn chunk(path: web::Path<String>, sources: web::Data<Sources>) -> HttpResponse {
     let Ok(id) = path.parse::<ChunkId>() else {
-        return HttpResponse::BadRequest().content_type("text/plain").body("not the name of a chunk\n");
+        return HttpResponse::BadRequest()
+            .content_type("text/plain")
+            .body("not the name of a chunk\n");
     };
     sources.upkeep.defer().await;
     // The store fetches the chunk from another coordinator if the local copy is missing or damaged.

@@ -1,8 +1,10 @@
-//! `/lote/events`: task events, for `lote events` and other subscribers. Signed like a Batch request.
+//! `/lote/events`: task events, for `lote events` and other subscribers. Signed like a Batch
+//! request.
 //!
-//! Each coordinator buffers the latest events that it produced by applying the log. An event therefore has the same id on all coordinators,
-//! and a client can resume at any of them. Events are not persisted, so the buffer is empty after a start. A client whose position is older
-//! than the buffer gets `missed: true`.
+//! Each coordinator buffers the latest events that it produced by applying the log. An event
+//! therefore has the same id on all coordinators, and a client can resume at any of them. Events
+//! are not persisted, so the buffer is empty after a start. A client whose position is older than
+//! the buffer gets `missed: true`.
 
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
@@ -11,8 +13,8 @@ use crate::state::{Event, TaskEvent, TaskEventKind, TaskKind};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::events::{
-    DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode, EventPage,
-    EventProperties,
+    DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode,
+    EventPage, EventProperties,
 };
 use lote_shared::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
@@ -60,7 +62,8 @@ struct RecentEvents {
     events: VecDeque<(EventId, TaskEvent)>,
     /// The id of the last event that may be missing from the buffer.
     forgotten: EventId,
-    /// Whether the next event directly follows the buffered ones. False after the start, and after events were skipped.
+    /// Whether the next event directly follows the buffered ones. False after the start, and after
+    /// events were skipped.
     is_gapless: bool,
 }
 
@@ -88,7 +91,8 @@ impl RecentEvents {
 
     /// Clears the buffer after the subscription lagged and skipped events.
     fn lose(&mut self) {
-        // Mark the gap with an unused id after the last event, so that clients that have seen that event learn of the gap at once.
+        // Mark the gap with an unused id after the last event, so that clients that have seen that
+        // event learn of the gap at once.
         let last = self.events.back().map_or(self.forgotten, |(last, _)| *last);
         self.forgotten = EventId { number: last.number.saturating_add(1), ..last };
         self.is_gapless = false;
@@ -132,13 +136,22 @@ impl TaskEvents {
     pub fn latest(&self, account: AccountId, job: &JobId, most: usize) -> Vec<TaskEvent> {
         let kept = self.kept.lock();
         let found = kept.events.iter().rev().map(|(_, event)| event);
-        found.filter(|event| event.account == account && event.job == *job).take(most).cloned().collect()
+        found
+            .filter(|event| event.account == account && event.job == *job)
+            .take(most)
+            .cloned()
+            .collect()
     }
 }
 
 /// Registers the route. Call this before registering a catch-all route.
 pub fn service(config: &mut web::ServiceConfig, events: TaskEvents) {
-    config.app_data(web::Data::new(events)).page(For::May(Right::See), Method::GET, "/lote/events", list);
+    config.app_data(web::Data::new(events)).page(
+        For::May(Right::See),
+        Method::GET,
+        "/lote/events",
+        list,
+    );
 }
 
 #[derive(Debug, Deserialize)]
@@ -162,8 +175,9 @@ async fn list(
         Ok(after) => after,
         Err(_) => {
             let message = "`after` is not the id of an event";
-            return HttpResponse::BadRequest()
-                .json(json!({ "code": "InvalidQueryParameterValue", "message": { "value": message } }));
+            return HttpResponse::BadRequest().json(
+                json!({ "code": "InvalidQueryParameterValue", "message": { "value": message } }),
+            );
         }
     };
     let is_wanted = |event: &TaskEvent| {
@@ -172,8 +186,10 @@ async fn list(
     };
     let look = || {
         let kept = events.kept.lock();
-        let from = kept.events.partition_point(|(place, _)| after.is_some_and(|after| *place <= after));
-        let found = kept.events.range(from..).filter(|(_, event)| is_wanted(event)).take(ANSWER_MAX);
+        let from =
+            kept.events.partition_point(|(place, _)| after.is_some_and(|after| *place <= after));
+        let found =
+            kept.events.range(from..).filter(|(_, event)| is_wanted(event)).take(ANSWER_MAX);
         let found: Vec<(EventId, TaskEvent)> = found.cloned().collect();
         let last = match found.len() {
             // The response is full, so the client must resume after its last event.

@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/failures`: a job's failed tasks, grouped by cause. Signed like a Batch request.
+//! `/lote/jobs/{job}/failures`: a job's failed tasks, grouped by cause. Signed like a Batch
+//! request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -42,9 +43,9 @@ fn groups_of(cluster: &Cluster, job: JobKey) -> Failures {
 }
 
 fn find(api: &BatchApi, account: AccountId, job: &str) -> Result<JobKey, Error> {
-    let found = JobId::new(job)
-        .ok()
-        .and_then(|id| api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key)));
+    let found = JobId::new(job).ok().and_then(|id| {
+        api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key))
+    });
     found.ok_or_else(|| Error::new(Code::JobNotFound).because(format!("There is no job `{job}`.")))
 }
 

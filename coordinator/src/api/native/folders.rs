@@ -1,4 +1,5 @@
-//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::folder`] apart from [`super::look`].
+//! Accepts a job's snapshot, and serves its results: the routes of [`lote_api::folder`] apart from
+//! [`super::look`].
 
 use super::{refuse, results};
 use crate::api::batch::errors::{Code, Error};
@@ -49,19 +50,25 @@ pub(crate) async fn accept(
     wanted: &Snapshot,
     person: Option<&Person>,
 ) -> Result<Snapshot, Error> {
-    let mut snapshot = Snapshot { container: container(caller), person: person.cloned(), ..wanted.clone() };
+    let mut snapshot =
+        Snapshot { container: container(caller), person: person.cloned(), ..wanted.clone() };
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
-        // The `courier` is the worker that writes results into the submitter's folder. Without proof of the submitter's identity, that
-        // worker writes as its own Unix user. So a person may choose only a worker that has nodes of their account.
-        let runs_tasks =
-            |host: &mut HostKey| cluster.nodes_on_host(*host).any(|node| node.account == caller.account);
-        snapshot.courier.take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
+        // The `courier` is the worker that writes results into the submitter's folder. Without
+        // proof of the submitter's identity, that worker writes as its own Unix user. So a person
+        // may choose only a worker that has nodes of their account.
+        let runs_tasks = |host: &mut HostKey| {
+            cluster.nodes_on_host(*host).any(|node| node.account == caller.account)
+        };
+        snapshot
+            .courier
+            .take_if(|host| person.is_none() && caller.person.is_some() && !runs_tasks(host));
         results::check_use(cluster, caller, &snapshot.container)?;
         let checked = if cluster.version() >= ClusterVersion::V11 {
             snapshot.check().and_then(|()| cluster.trees_of(caller.account, &snapshot))
         } else {
-            Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)".to_owned())
+            Err("no folder comes along until the cluster is upgraded (`lote upgrade status`)"
+                .to_owned())
         };
         // A coordinator of release 7732dae would drop the member, and so come to another state.
         if cluster.version() < ClusterVersion::V12 {
@@ -94,7 +101,8 @@ struct Parameters {
     name: String,
 }
 
-/// Calls `look` with the job that the path names, unless it is deleted, and with its results, if it has any.
+/// Calls `look` with the job that the path names, unless it is deleted, and with its results, if it
+/// has any.
 async fn with_job<T>(
     api: &BatchApi,
     caller: &Caller,
@@ -105,7 +113,8 @@ async fn with_job<T>(
     api.engine.linearize().await?;
     api.engine.read(|cluster| {
         let found = if let Some(name) = name("deleted") {
-            let results = cluster.results_of_deleted(caller.account, caller.who(cluster).person(), &name);
+            let results =
+                cluster.results_of_deleted(caller.account, caller.who(cluster).person(), &name);
             look(cluster, None, Some(results.ok_or(Code::JobNotFound)?))
         } else {
             let key = lookup::job_key(cluster, caller.account, &name("job").unwrap_or_default())?;
@@ -129,7 +138,11 @@ async fn list(
     let found = with_job(&api, &caller, &request, |cluster, job, stored| {
         let mut page = match job {
             Some(job) => describe(cluster, &caller, job),
-            None => Results { runs: vec![stored?.job.0.to_string()], is_callers: true, ..Results::default() },
+            None => Results {
+                runs: vec![stored?.job.0.to_string()],
+                is_callers: true,
+                ..Results::default()
+            },
         };
         let (Some(stored), false) = (stored, page.is_busy) else { return Some(page) };
 
@@ -164,13 +177,18 @@ fn describe(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Results {
     let runs = || cluster.runs(job.first_run());
     let has_snapshot = runs().any(|run| run.spec.snapshot.is_some());
 
-    let of_subtask =
-        cluster.unsaved_subtask(job).and_then(|subtask| Some(subtask.failure.as_ref()?.message.clone()));
+    let of_subtask = cluster
+        .unsaved_subtask(job)
+        .and_then(|subtask| Some(subtask.failure.as_ref()?.message.clone()));
 
     Results {
         snapshot: job.spec.snapshot.as_deref().cloned(),
         is_busy: is_delivering || cluster.is_saving(job),
-        runs: if has_snapshot { runs().map(|run| run.id.to_string()).collect() } else { Vec::new() },
+        runs: if has_snapshot {
+            runs().map(|run| run.id.to_string()).collect()
+        } else {
+            Vec::new()
+        },
         is_callers: cluster.exact_owner(job.key).as_ref() == caller.who(cluster).person(),
         unsaved: of_subtask,
         delay: cluster.unsent(cluster.current_run(job), None),
@@ -202,7 +220,11 @@ async fn tree(
     api: web::Data<BatchApi>,
     chunks: web::Data<ChunkStore>,
 ) -> HttpResponse {
-    match with_job(&api, &caller, &request, |_, _, stored| Some(stored?.named(&asked.name)?.content)).await {
+    match with_job(&api, &caller, &request, |_, _, stored| {
+        Some(stored?.named(&asked.name)?.content)
+    })
+    .await
+    {
         Ok(content) => {
             // Honour a range, so that a client can resume an interrupted transfer.
             let range = request.headers().get("ocp-range").and_then(|range| {
@@ -230,7 +252,8 @@ async fn record(
         let delivery = crate::folders::bounded(&told);
         let actions = with_job(&api, &caller, &request, |cluster, job, stored| {
             let result = stored?.named(&asked.name)?;
-            // Remove the task's earlier undelivered logs, because the delivered result already contains their lines.
+            // Remove the task's earlier undelivered logs, because the delivered result already
+            // contains their lines.
             let logs = job
                 .into_iter()
                 .flat_map(|job| cluster.waiting_results(job, Some(&result.task)))

@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/after`: makes a job wait until other jobs have ended. Signed like a Batch request.
+//! `/lote/jobs/{job}/after`: makes a job wait until other jobs have ended. Signed like a Batch
+//! request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -43,7 +44,8 @@ impl Other {
 }
 
 fn named(id: &str) -> Result<JobId, Error> {
-    JobId::new(id).map_err(|_| Error::new(Code::JobNotFound).because(format!("There is no job `{id}`.")))
+    JobId::new(id)
+        .map_err(|_| Error::new(Code::JobNotFound).because(format!("There is no job `{id}`.")))
 }
 
 #[derive(Debug, Deserialize)]
@@ -52,7 +54,12 @@ struct Others {
     jobs: Vec<Other>,
 }
 
-async fn propose(api: &BatchApi, account: AccountId, job: &str, others: Others) -> Result<(), Error> {
+async fn propose(
+    api: &BatchApi,
+    account: AccountId,
+    job: &str,
+    others: Others,
+) -> Result<(), Error> {
     let others = others.jobs.into_iter().map(Other::read).collect::<Result<_, _>>()?;
     let action = Action::JobFollow { job: named(job)?, others };
     api.engine.propose(account, action).await??;

@@ -1,6 +1,8 @@
-//! Cluster health: the current problems, the effect of losing one more coordinator, and whether the next maintenance step is safe.
+//! Cluster health: the current problems, the effect of losing one more coordinator, and whether the
+//! next maintenance step is safe.
 //!
-//! The pure function [`judge`] finds the problems. `lote status`, `/metrics`, `/readyz` and the console all rely on this module.
+//! The pure function [`judge`] finds the problems. `lote status`, `/metrics`, `/readyz` and the
+//! console all rely on this module.
 
 mod held_jobs;
 
@@ -20,7 +22,8 @@ use std::time::Duration;
 
 /// Timeout for confirming with the leader that the local state is current.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// Report an unresponsive worker only after this time, because every change of leader causes a short silence.
+/// Report an unresponsive worker only after this time, because every change of leader causes a
+/// short silence.
 const SILENT_AFTER_MS: u64 = 10_000;
 /// Do not report a cluster time that is ahead by less than this: it corrects itself within minutes.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -89,7 +92,8 @@ pub struct Problem {
     pub kind: Kind,
     /// The problem's description, as a sentence without the final full stop.
     pub text: String,
-    /// Whether this problem must be resolved before maintenance takes down anything that the cluster needs.
+    /// Whether this problem must be resolved before maintenance takes down anything that the
+    /// cluster needs.
     pub is_risky: bool,
 }
 
@@ -117,11 +121,13 @@ struct Facts {
     coordinators: Vec<Coordinator>,
     /// Whether this coordinator has the newest state.
     is_current: bool,
-    /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with the others.
+    /// How far the cluster's time is ahead of this coordinator's clock, if that clock agrees with
+    /// the others.
     ahead_ms: u64,
     /// Replication status of files, combined from all coordinators.
     copies: Copies,
-    /// Number of coordinators that should store each file: the highest among the accounts that the viewer may see.
+    /// Number of coordinators that should store each file: the highest among the accounts that the
+    /// viewer may see.
     copies_wanted: u8,
     /// The accounts visible to the viewer that have containers and keep only one copy of each file.
     with_one_copy: Vec<String>,
@@ -129,7 +135,8 @@ struct Facts {
     lost: Vec<String>,
     /// The name or peer id that identifies the first lost worker in a CLI command.
     first_lost: Option<String>,
-    /// The viewer's pools with unusable nodes, and the node counts. Nodes of other accounts are only summed, in `unusable_elsewhere`.
+    /// The viewer's pools with unusable nodes, and the node counts. Nodes of other accounts are
+    /// only summed, in `unusable_elsewhere`.
     unusable: Vec<(String, usize)>,
     unusable_elsewhere: usize,
     /// Names of the workers whose nodes take no tasks for lack of disk space.
@@ -142,7 +149,8 @@ struct Facts {
     failed: Vec<(String, String)>,
     /// The fatal faults that workers have found on their machines, each after its worker's name.
     machine_faults: Vec<(String, String)>,
-    /// Names of the workers that fail to start tasks which other workers can start, each with one such job and, for operators, the reason.
+    /// Names of the workers that fail to start tasks which other workers can start, each with one
+    /// such job and, for operators, the reason.
     unfit: BTreeMap<String, (u32, Option<String>)>,
     /// A sentence for each reason for which the cluster holds jobs.
     held: Vec<String>,
@@ -188,8 +196,11 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let text = format!("coordinator {names} {verb} not answer, and {cost}");
         tell(Kind::SilentCoordinator, true, text);
     }
-    for (coordinator, full) in conditions().filter_map(|(one, told)| Some((one, told.full.as_ref()?))) {
-        let details = if facts.is_operator { format!(" ({})", full.details()) } else { String::new() };
+    for (coordinator, full) in
+        conditions().filter_map(|(one, told)| Some((one, told.full.as_ref()?)))
+    {
+        let details =
+            if facts.is_operator { format!(" ({})", full.details()) } else { String::new() };
         let text = format!("the disk of {} is full, and {cost}{details}", called(coordinator));
         tell(Kind::FullDisk, true, text);
     }
@@ -202,8 +213,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         tell(Kind::FewVoters, true, text);
     }
     if !facts.is_current && spare.is_some() {
-        let text =
-            "this coordinator does not know the newest state: it has to catch up, or no leader is found";
+        let text = "this coordinator does not know the newest state: it has to catch up, or no \
+                    leader is found";
         tell(Kind::Behind, true, text.to_owned());
     }
     for (coordinator, told) in conditions() {
@@ -219,7 +230,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     }
     if facts.ahead_ms > AHEAD_MAX_MS {
         let text = format!(
-            "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock --set` sets it back",
+            "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock \
+             --set` sets it back",
             lote_shared::words::age(facts.ahead_ms)
         );
         tell(Kind::WrongClock, false, text);
@@ -227,19 +239,26 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     // Without a majority all writes fail, so refused uploads are not a separate problem.
     if spare.is_some() {
         let takes = |one: &&Coordinator| {
-            one.stays && one.works() && one.condition.as_ref().is_some_and(|told| !told.refuses_content)
+            one.stays
+                && one.works()
+                && one.condition.as_ref().is_some_and(|told| !told.refuses_content)
         };
         let taking = facts.coordinators.iter().filter(takes).count();
         let wanted = staying.min(usize::from(facts.copies_wanted));
-        let without_room = conditions().filter(|(_, told)| told.refuses_content && told.full.is_none());
+        let without_room =
+            conditions().filter(|(_, told)| told.refuses_content && told.full.is_none());
         let names: Vec<String> = without_room.map(|(coordinator, _)| called(coordinator)).collect();
         if taking < wanted && staying > 1 {
             let text = format!(
-                "uploads are refused: a file is to lie on {wanted} coordinators, and {taking} of {staying} answer and have room"
+                "uploads are refused: a file is to lie on {wanted} coordinators, and {taking} of \
+                 {staying} answer and have room"
             );
             tell(Kind::RefusedUploads, true, text);
         } else if !names.is_empty() {
-            let text = format!("uploads to {} are refused: too little is free on the disk", names.join(", "));
+            let text = format!(
+                "uploads to {} are refused: too little is free on the disk",
+                names.join(", ")
+            );
             tell(Kind::RefusedUploads, true, text);
         }
     }
@@ -250,16 +269,19 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     }
     if missing > 0 {
         let text = format!(
-            "{missing} chunks of files have too few copies, and one more loss may cost files; copies are being made"
+            "{missing} chunks of files have too few copies, and one more loss may cost files; \
+             copies are being made"
         );
         tell(Kind::MissingCopies, true, text);
     } else if !are_whole && lost == 0 && staying > 1 {
-        let text = "the copies of files are not checked yet since their number or the coordinators changed, or since an upgrade; this is being done";
+        let text = "the copies of files are not checked yet since their number or the \
+                    coordinators changed, or since an upgrade; this is being done";
         tell(Kind::MissingCopies, true, text.to_owned());
     }
     for account in facts.with_one_copy.iter().filter(|_| staying > 1) {
         let text = format!(
-            "account {account} keeps one copy of each file, and the loss of any coordinator costs files (`lote storage copies 2`)"
+            "account {account} keeps one copy of each file, and the loss of any coordinator costs \
+             files (`lote storage copies 2`)"
         );
         tell(Kind::SingleCopy, true, text);
     }
@@ -267,22 +289,29 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     if let Some(first) = &facts.first_lost {
         let (verb, which) = if facts.lost.len() == 1 { ("is", "it") } else { ("are", "the first") };
         let names = facts.lost.join(", ");
-        let text =
-            format!("worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)");
+        let text = format!(
+            "worker {names} {verb} lost (`lote host remove {first}` forgets {which} for good)"
+        );
         tell(Kind::LostWorker, false, text);
     }
     if !facts.awaited.is_empty() {
         let names = facts.awaited.join(", ");
         let verb = if facts.awaited.len() == 1 { "does" } else { "do" };
-        tell(Kind::LostWorker, false, format!("worker {names} {verb} not answer; tasks may still run there"));
+        tell(
+            Kind::LostWorker,
+            false,
+            format!("worker {names} {verb} not answer; tasks may still run there"),
+        );
     }
     for name in &facts.not_rebooted {
-        let text = format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
+        let text =
+            format!("worker {name} has not finished its reboot in time (`lote host show {name}`)");
         tell(Kind::LostWorker, false, text);
     }
     for (name, reason) in &facts.failed {
-        let text =
-            format!("worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)");
+        let text = format!(
+            "worker {name} is drained, as {reason} (`lote host resume {name}` after the repair)"
+        );
         tell(Kind::UnfitWorker, false, text);
     }
     for (name, message) in &facts.machine_faults {
@@ -291,7 +320,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
     for (name, (job, reason)) in &facts.unfit {
         let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         let text = format!(
-            "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host resume {name}` after the repair)"
+            "tasks of job {job} start elsewhere, but not on worker {name}{reason} (`lote host \
+             resume {name}` after the repair)"
         );
         tell(Kind::UnfitWorker, false, text);
     }
@@ -299,16 +329,19 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         tell(Kind::HeldJobs, false, text.clone());
     }
     for name in &facts.full {
-        let text =
-            format!("worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)");
+        let text = format!(
+            "worker {name} takes no tasks, as its disk is full (`lote disk show` on that machine)"
+        );
         tell(Kind::UnusableNodes, false, text);
     }
     for (pool, nodes) in &facts.unusable {
-        let text = format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
+        let text =
+            format!("{nodes} node(s) of pool {pool} cannot be used (`lote node list {pool}`)");
         tell(Kind::UnusableNodes, false, text);
     }
     if facts.unusable_elsewhere > 0 {
-        let text = format!("{} node(s) of other accounts' pools cannot be used", facts.unusable_elsewhere);
+        let text =
+            format!("{} node(s) of other accounts' pools cannot be used", facts.unusable_elsewhere);
         tell(Kind::UnusableNodes, false, text);
     }
     wrong
@@ -316,7 +349,8 @@ fn judge(facts: &Facts) -> Vec<Problem> {
 
 /// The current problems, limited to the details that `viewer` may see.
 pub async fn problems(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
-    // Refresh first, so that a call right after a loss or a replacement does not report stale health.
+    // Refresh first, so that a call right after a loss or a replacement does not report stale
+    // health.
     let ((), is_current) = tokio::join!(watch.versions.refresh(), is_current(watch));
     // A coordinator with a full disk always falls behind; do not report that as a second problem.
     let is_current = is_current || watch.own.condition().full.is_some();
@@ -331,10 +365,15 @@ pub fn known(watch: &StatusSources, viewer: Viewer) -> Vec<Problem> {
 async fn is_current(watch: &StatusSources) -> bool {
     let leadership = watch.tree.leadership();
     let is_led = leadership.is_ours || leadership.leader.is_some();
-    is_led && matches!(tokio::time::timeout(CURRENT_WITHIN, watch.engine.linearize()).await, Ok(Ok(())))
+    is_led
+        && matches!(
+            tokio::time::timeout(CURRENT_WITHIN, watch.engine.linearize()).await,
+            Ok(Ok(()))
+        )
 }
 
-/// The reason why this coordinator should get no client traffic, if any. Applies to both leaders and followers.
+/// The reason why this coordinator should get no client traffic, if any. Applies to both leaders
+/// and followers.
 pub fn obstacle(watch: &StatusSources) -> Option<String> {
     let heard = CoordinatorReports::now(watch);
     if let Some(full) = heard.own.full {
@@ -344,8 +383,10 @@ pub fn obstacle(watch: &StatusSources) -> Option<String> {
         return Some("the clock of this coordinator is wrong, and it refuses clients".to_owned());
     }
     let coordinators = watch.engine.read(|cluster| heard.coordinators(cluster));
-    let is_full = |one: &Coordinator| one.condition.as_ref().is_some_and(|told| told.full.is_some());
-    // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that does not answer.
+    let is_full =
+        |one: &Coordinator| one.condition.as_ref().is_some_and(|told| told.full.is_some());
+    // A coordinator with a full disk answers but cannot write. Raft itself detects a majority that
+    // does not answer.
     let is_stuck = coordinators.iter().any(is_full) && spare(&coordinators).is_none();
     is_stuck.then(|| "no majority of the coordinators has room on its disk".to_owned())
 }
@@ -364,7 +405,9 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
             .partition(|host| cluster.is_in_maintenance(host.key));
         let failed = |pool: &PoolRecord| {
             let nodes = off.iter().flat_map(|host| cluster.nodes_on_host(host.key));
-            cluster.nodes_failed(pool.key).saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
+            cluster
+                .nodes_failed(pool.key)
+                .saturating_sub(nodes.filter(|node| node.pool == pool.key).count())
         };
         let is_awaited = |host: &&HostRecord| {
             host.state == HostState::Unknown
@@ -397,7 +440,8 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
         let sees = |id| viewer.is_operator || viewer.account.is_none_or(|own| own == id);
         let blobs = cluster.blobs();
         let accounts = || cluster.accounts().filter(|(id, _)| sees(*id));
-        let with_one_copy = accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
+        let with_one_copy =
+            accounts().filter(|(id, _)| blobs.copies(*id) == 1 && blobs.has_containers(*id));
         Facts {
             coordinators,
             is_current: true,
@@ -407,7 +451,10 @@ fn look(watch: &StatusSources, viewer: Viewer) -> Facts {
                 cluster.clock().since_ms(now)
             },
             copies,
-            copies_wanted: accounts().map(|(id, _)| blobs.copies(id)).max().unwrap_or(COPIES_DEFAULT),
+            copies_wanted: accounts()
+                .map(|(id, _)| blobs.copies(id))
+                .max()
+                .unwrap_or(COPIES_DEFAULT),
             with_one_copy: with_one_copy.map(|(_, account)| account.name.clone()).collect(),
             first_lost: lost.first().map(|host| handle(cluster, &host.peer).to_owned()),
             lost: lost.iter().map(|host| host.name.clone()).collect(),
@@ -450,7 +497,8 @@ impl CoordinatorReports {
         }
     }
 
-    /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced coordinator may keep its vote for a moment.
+    /// The coordinators in the cluster state that are not leaving, plus all voters: a replaced
+    /// coordinator may keep its vote for a moment.
     fn coordinators(&self, cluster: &Cluster) -> Vec<Coordinator> {
         let condition = |number: MemberId, peer: &str| {
             if number == self.number {
@@ -459,8 +507,12 @@ impl CoordinatorReports {
                 self.told.get(peer).map(|told| told.condition.clone())
             }
         };
-        let mut voters: BTreeSet<MemberId> =
-            self.raft.iter().filter(|(_, known)| known.is_voter).map(|(number, _)| *number).collect();
+        let mut voters: BTreeSet<MemberId> = self
+            .raft
+            .iter()
+            .filter(|(_, known)| known.is_voter)
+            .map(|(number, _)| *number)
+            .collect();
         let mut all = Vec::new();
         for record in cluster.coordinators() {
             let number = record.member.unwrap_or_default();
@@ -510,7 +562,13 @@ mod tests {
             condition: Some(Condition::default()),
         });
         let coordinators = coordinators.collect();
-        Facts { coordinators, is_current: true, copies: WHOLE, copies_wanted: 2, ..Facts::default() }
+        Facts {
+            coordinators,
+            is_current: true,
+            copies: WHOLE,
+            copies_wanted: 2,
+            ..Facts::default()
+        }
     }
 
     fn texts(facts: &Facts) -> String {
@@ -534,7 +592,10 @@ mod tests {
             "coordinator b does not answer, and one more loss stops the cluster"
         );
         assert_eq!(without("abcde", &[1]), "coordinator b does not answer, and 1 more can be lost");
-        assert_eq!(without("abc", &[1, 2]), "coordinator b, c do not answer, and no majority is left");
+        assert_eq!(
+            without("abc", &[1, 2]),
+            "coordinator b, c do not answer, and no majority is left"
+        );
         assert_eq!(without("a", &[]), "", "one that is alone is well");
     }
 
@@ -545,7 +606,8 @@ mod tests {
         let [problem] = &judge(&facts)[..] else { panic!("{:?}", judge(&facts)) };
         assert_eq!(
             problem.text,
-            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; of three any one can be lost"
+            "only 1 of 2 coordinators can vote, and one more loss stops the cluster; of three any \
+             one can be lost"
         );
         assert!(problem.is_risky);
         // A fourth coordinator is a learner, which is normal.
@@ -553,15 +615,20 @@ mod tests {
         facts.coordinators[3].votes = false;
         assert_eq!(texts(&facts), "");
         // A coordinator that is being replaced votes until its replacement becomes a voter.
-        facts.coordinators[2] = Coordinator { name: "c".to_owned(), votes: true, ..Coordinator::default() };
-        assert_eq!(texts(&facts), "coordinator c does not answer, and one more loss stops the cluster");
+        facts.coordinators[2] =
+            Coordinator { name: "c".to_owned(), votes: true, ..Coordinator::default() };
+        assert_eq!(
+            texts(&facts),
+            "coordinator c does not answer, and one more loss stops the cluster"
+        );
     }
 
     #[test]
     fn a_full_disk_of_any_coordinator_counts_as_a_loss_and_only_the_operator_sees_its_path() {
         let mut facts = cluster("abc");
         let largest = Some("`/data/b/workers/0/out.bin` (9 MiB)".to_owned());
-        condition(&mut facts, 1).full = Some(FullDisk { folder: "/data/b".to_owned(), free_mib: 3, largest });
+        condition(&mut facts, 1).full =
+            Some(FullDisk { folder: "/data/b".to_owned(), free_mib: 3, largest });
         let said = "the disk of coordinator b is full, and one more loss stops the cluster";
         assert_eq!(texts(&facts), said);
         facts.is_operator = true;
@@ -572,12 +639,17 @@ mod tests {
         );
         facts.coordinators[2].condition = None;
         assert!(
-            texts(&facts).contains("c does not answer, and no majority is left; the disk of coordinator b")
+            texts(&facts)
+                .contains("c does not answer, and no majority is left; the disk of coordinator b")
         );
 
         let mut alone = cluster("a");
-        condition(&mut alone, 0).full = Some(FullDisk { folder: String::new(), free_mib: 0, largest: None });
-        assert_eq!(texts(&alone), "the disk of the coordinator is full, and nothing can be written");
+        condition(&mut alone, 0).full =
+            Some(FullDisk { folder: String::new(), free_mib: 0, largest: None });
+        assert_eq!(
+            texts(&alone),
+            "the disk of the coordinator is full, and nothing can be written"
+        );
     }
 
     #[test]
@@ -589,16 +661,23 @@ mod tests {
         assert!(!problems[0].is_risky, "it serves clients, and the others lead");
         condition(&mut facts, 2).clock_off_ms = 20 * 60_000;
         let problems = judge(&facts);
-        assert_eq!(problems[0].text, "the clock of coordinator c is 1200 s ahead, and it refuses clients");
+        assert_eq!(
+            problems[0].text,
+            "the clock of coordinator c is 1200 s ahead, and it refuses clients"
+        );
         assert!(problems[0].is_risky);
 
         let mut facts = cluster("abc");
         condition(&mut facts, 0).refuses_content = true;
-        assert_eq!(texts(&facts), "uploads to coordinator a are refused: too little is free on the disk");
+        assert_eq!(
+            texts(&facts),
+            "uploads to coordinator a are refused: too little is free on the disk"
+        );
         condition(&mut facts, 1).refuses_content = true;
         assert_eq!(
             texts(&facts),
-            "uploads are refused: a file is to lie on 2 coordinators, and 1 of 3 answer and have room"
+            "uploads are refused: a file is to lie on 2 coordinators, and 1 of 3 answer and have \
+             room"
         );
         facts.copies_wanted = 1;
         assert!(texts(&facts).starts_with("uploads to coordinator a, coordinator b are refused"));
@@ -622,7 +701,8 @@ mod tests {
 
     #[test]
     fn one_copy_of_each_file_is_no_safety() {
-        let with = |names: &str| judge(&Facts { with_one_copy: vec!["lab".to_owned()], ..cluster(names) });
+        let with =
+            |names: &str| judge(&Facts { with_one_copy: vec!["lab".to_owned()], ..cluster(names) });
         let [problem] = &with("abc")[..] else { panic!("{:?}", with("abc")) };
         assert_eq!((problem.kind, problem.is_risky), (Kind::SingleCopy, true));
         assert!(problem.text.starts_with("account lab keeps one copy"), "{}", problem.text);

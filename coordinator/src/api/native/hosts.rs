@@ -7,7 +7,9 @@ use crate::clock;
 use crate::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpResponse, web};
-use lote_api::hosts::{HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest, path, reboot_path};
+use lote_api::hosts::{
+    HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest, path, reboot_path,
+};
 use lote_api::members::Machine;
 use lote_shared::model::{AccountId, HostKey, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +35,12 @@ async fn reboot(
 ) -> HttpResponse {
     match look_up(&admin, &caller, &peer).await {
         Ok(before) => {
-            change(&admin, Action::HostReboot { peer: peer.into_inner(), reason: request.reason }, || before)
-                .await
+            change(
+                &admin,
+                Action::HostReboot { peer: peer.into_inner(), reason: request.reason },
+                || before,
+            )
+            .await
         }
         Err(refusal) => refusal,
     }
@@ -42,14 +48,17 @@ async fn reboot(
 
 async fn look_up(admin: &Admin, caller: &Caller, name: &str) -> Result<HostDetails, HttpResponse> {
     admin.engine.linearize().await.map_err(|error| unavailable(&error))?;
-    let found =
-        admin.engine.read(|cluster| find(cluster, name).map(|host| details(cluster, admin, caller, host)));
+    let found = admin
+        .engine
+        .read(|cluster| find(cluster, name).map(|host| details(cluster, admin, caller, host)));
     found.map_err(|why| refuse(StatusCode::NOT_FOUND, "MemberNotFound", &why))
 }
 
-/// Finds a worker by name or peer id. Prefers a live worker, because a replacement often reuses the name of a lost worker.
+/// Finds a worker by name or peer id. Prefers a live worker, because a replacement often reuses the
+/// name of a lost worker.
 fn find<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a HostRecord, String> {
-    let named: Vec<_> = cluster.hosts().filter(|host| host.name == name || host.peer == name).collect();
+    let named: Vec<_> =
+        cluster.hosts().filter(|host| host.name == name || host.peer == name).collect();
     let is_live = |host: &HostRecord| host.state != HostState::Lost;
     if named.iter().filter(|host| is_live(host)).count() > 1 {
         return Err(format!(
@@ -57,24 +66,31 @@ fn find<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a HostRecord, String> 
         ));
     }
 
-    let meant = named.into_iter().max_by_key(|host| (is_live(host), cluster.is_present(host), host.key));
+    let meant =
+        named.into_iter().max_by_key(|host| (is_live(host), cluster.is_present(host), host.key));
     if meant.is_none() && cluster.find_coordinator(name, "").is_ok() {
-        return Err(
-            "this member is a coordinator, not a worker; `lote status` shows the coordinators".to_owned()
-        );
+        return Err("this member is a coordinator, not a worker; `lote status` shows the \
+                    coordinators"
+            .to_owned());
     }
-    meant
-        .ok_or_else(|| format!("no worker called `{name}` has connected; `lote host list` shows the workers"))
+    meant.ok_or_else(|| {
+        format!("no worker called `{name}` has connected; `lote host list` shows the workers")
+    })
 }
 
 fn details(cluster: &Cluster, admin: &Admin, caller: &Caller, host: &HostRecord) -> HostDetails {
-    let member = members_of(cluster, &admin.farewells).into_iter().find(|member| member.peer == host.peer);
-    let removed =
-        || Machine { role: MemberRole::Worker.into(), name: host.name.clone(), ..Machine::default() };
+    let member =
+        members_of(cluster, &admin.farewells).into_iter().find(|member| member.peer == host.peer);
+    let removed = || Machine {
+        role: MemberRole::Worker.into(),
+        name: host.name.clone(),
+        ..Machine::default()
+    };
     let boot = cluster.boot_of(host.key);
 
     let nodes = cluster.nodes_on_host(host.key).filter(|node| node.account == caller.account);
-    let pools: BTreeSet<_> = nodes.filter_map(|node| Some(cluster.pool(node.pool)?.id.to_string())).collect();
+    let pools: BTreeSet<_> =
+        nodes.filter_map(|node| Some(cluster.pool(node.pool)?.id.to_string())).collect();
     let history = cluster
         .host_history(host.key)
         .map(|(time, event)| HistoryEntry { time: time.to_string(), text: event.to_string() });

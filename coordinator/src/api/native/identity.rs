@@ -1,9 +1,11 @@
-//! Azure-compatible sign-in: programs that use `DefaultAzureCredential` obtain a token here and then send it with each request
-//! (`docs/azure-batch.md`). This module also serves `/lote/access`, where holders of an account's key manage its access tokens.
+//! Azure-compatible sign-in: programs that use `DefaultAzureCredential` obtain a token here and
+//! then send it with each request (`docs/azure-batch.md`). This module also serves `/lote/access`,
+//! where holders of an account's key manage its access tokens.
 //!
-//! Two endpoints issue the same tokens. `/lote/identity/token` emulates the managed identity endpoint of Azure App Service and takes the
-//! secret in a header. `/adfs/oauth2/token` emulates a directory service and takes the secret as an OAuth client secret; any other tenant
-//! name works in place of `adfs`.
+//! Two endpoints issue the same tokens. `/lote/identity/token` emulates the managed identity
+//! endpoint of Azure App Service and takes the secret in a header. `/adfs/oauth2/token` emulates a
+//! directory service and takes the secret as an OAuth client secret; any other tenant name works in
+//! place of `adfs`.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -52,8 +54,8 @@ async fn managed(
 ) -> HttpResponse {
     let secret = request.headers().get(SECRET_HEADER).and_then(|secret| secret.to_str().ok());
     let Some((token, expires)) = secret.and_then(|secret| exchange(&api, secret)) else {
-        let why = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; lote.env has the one of today as \
-                   IDENTITY_HEADER";
+        let why = "X-IDENTITY-HEADER is no secret of this cluster, or not good any more; lote.env \
+                   has the one of today as IDENTITY_HEADER";
         return HttpResponse::Unauthorized().json(
             json!({ "statusCode": 401, "message": why, "error": "invalid_client", "error_description": why }),
         );
@@ -67,7 +69,8 @@ async fn managed(
     }))
 }
 
-/// Serves the OpenID discovery document, which lists the directory service's endpoints. Clients fetch it first.
+/// Serves the OpenID discovery document, which lists the directory service's endpoints. Clients
+/// fetch it first.
 async fn directory(request: HttpRequest, tenant: web::Path<String>) -> HttpResponse {
     // Clients of the v2.0 protocol use paths with `v2.0`, both for discovery and for sign-in.
     let (tenant, generation) = match tenant.strip_suffix("/v2.0") {
@@ -90,7 +93,10 @@ struct Credentials {
     client_secret: String,
 }
 
-async fn client(web::Form(wanted): web::Form<Credentials>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn client(
+    web::Form(wanted): web::Form<Credentials>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let refused = |error: &str, why: &str| {
         HttpResponse::BadRequest().json(json!({ "error": error, "error_description": why }))
     };
@@ -103,7 +109,8 @@ async fn client(web::Form(wanted): web::Form<Credentials>, api: web::Data<BatchA
     let Some((token, expires)) = exchange(&api, &wanted.client_secret) else {
         return refused(
             "invalid_client",
-            "AZURE_CLIENT_SECRET is no token of this cluster, or not good any more; `lote account token issue` makes one.",
+            "AZURE_CLIENT_SECRET is no token of this cluster, or not good any more; `lote account \
+             token issue` makes one.",
         );
     };
     let lasts = expires.saturating_sub((api.clock)().0 / 1000);
@@ -136,16 +143,22 @@ async fn granted_rights(
         (Some(RightsKind::All), None) => Ok(Rights::All),
         (Some(RightsKind::Read), None) => Ok(Rights::Read),
         (Some(RightsKind::Job), Some(job)) => {
-            let unknown = || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
+            let unknown =
+                || Error::new(Code::JobNotFound).because(format!("There is no job `{job}`."));
             let id = JobId::new(job).map_err(|_| unknown())?;
             let key = api.engine.read(|cluster| cluster.job_by_id(account, &id).map(|job| job.key));
             let key = key.ok_or_else(unknown)?;
-            // The token acts as the job's owner, so only a caller who may change the job may issue it.
+            // The token acts as the job's owner, so only a caller who may change the job may issue
+            // it.
             let who = api.engine.read(|cluster| caller.who(cluster));
             access::judge_job(api, (&who, account), Right::Change, job).await?;
             Ok(Rights::Job(key))
         }
-        _ => Err(Error::property("rights", wanted.rights.as_str(), "all, read, or job with the job's id")),
+        _ => Err(Error::property(
+            "rights",
+            wanted.rights.as_str(),
+            "all, read, or job with the job's id",
+        )),
     }
 }
 
@@ -174,7 +187,12 @@ async fn issue(
     propose(&api, account, change, json!(made)).await
 }
 
-async fn propose(api: &BatchApi, account: AccountId, change: AccessChange, good: Value) -> HttpResponse {
+async fn propose(
+    api: &BatchApi,
+    account: AccountId,
+    change: AccessChange,
+    good: Value,
+) -> HttpResponse {
     match api.engine.propose(account, Action::AccessChange { change }).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(good),
         Ok(Err(refusal)) => refuse(&refusal.into()),

@@ -1,7 +1,8 @@
-//! `/lote/inspect/…`: why a task waits and how its attempts ended, the status of a pool's group, and the attempts on a node. For
-//! `lote inspect`; signed like a Batch request.
+//! `/lote/inspect/…`: why a task waits and how its attempts ended, the status of a pool's group,
+//! and the attempts on a node. For `lote inspect`; signed like a Batch request.
 //!
-//! The wait reasons come from the state ([`Cluster::explain_task`]); this module only adds the names that users know.
+//! The wait reasons come from the state ([`Cluster::explain_task`]); this module only adds the
+//! names that users know.
 
 use super::node_failures;
 use super::status::StatusSources;
@@ -12,17 +13,22 @@ use crate::scheduling::near::Held;
 use crate::scheduling::{Forecast, explain_turn, no_room};
 use crate::state::query::WaitReason;
 use crate::state::{
-    Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome, PoolRecord,
-    ROW_VERSION, TaskPlace, TaskRecord, keys,
+    Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
+    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
 };
 use crate::{clock, store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_api::inspect::{AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTasks};
+use lote_api::inspect::{
+    AttemptDetails, HeldInput, JobDetails, LargeInput, TaskDetails, WaitingTasks,
+};
 use lote_api::jobs::JobSummary;
-use lote_api::nodes::{ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails};
+use lote_api::nodes::{
+    ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
+};
 use lote_shared::model::{
-    Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey, TaskResult,
+    Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey,
+    TaskResult,
 };
 use lote_shared::protocol::codec;
 use lote_shared::protocol::delivery::ResultsReport;
@@ -59,9 +65,9 @@ async fn task(
     match whole_task(&watch, &caller, &job, &task).await {
         Ok(Some(body)) => HttpResponse::Ok().json(body),
         Ok(None) => not_found("task", &format!("{job}/{task}")),
-        Err(error) => {
-            HttpResponse::InternalServerError().content_type("text/plain").body(format!("{error}\n"))
-        }
+        Err(error) => HttpResponse::InternalServerError()
+            .content_type("text/plain")
+            .body(format!("{error}\n")),
     }
 }
 
@@ -83,23 +89,31 @@ pub async fn whole_task(
     let first = attempt.0.saturating_sub(PAST_ATTEMPTS_MAX).max(1);
     let mut attempts = Vec::new();
     for number in first..attempt.0 {
-        // An attempt that was recalled before it started has no stored row. Rows are reused, so check the attempt number.
+        // An attempt that was recalled before it started has no stored row. Rows are reused, so
+        // check the attempt number.
         let row = watch.engine.cold(&keys::past_attempt(account, key, Attempt(number)))?;
-        let past = row.and_then(|row| codec::decode::<PastAttempt>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
-        attempts.extend(past.filter(|past| past.attempt.0 == number).map(|past| of_past(&past, may_read)));
+        let past = row
+            .and_then(|row| codec::decode::<PastAttempt>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
+        attempts.extend(
+            past.filter(|past| past.attempt.0 == number).map(|past| of_past(&past, may_read)),
+        );
     }
     attempts.extend(latest);
     for told in &mut attempts {
         let number = told.attempt;
         let row = watch.engine.cold(&keys::peak(account, key, Attempt(number)))?;
-        let peak =
-            row.and_then(|row| codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
-        told.peak_memory = peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
+        let peak = row.and_then(|row| {
+            codec::decode::<(Attempt, u32)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok()
+        });
+        told.peak_memory =
+            peak.filter(|(of, _)| of.0 == number).map(|(_, mib)| Mib(mib.into()).to_string());
         let row = watch.engine.cold(&keys::result(account, key, Attempt(number)))?;
-        let result =
-            row.and_then(|row| codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok());
+        let result = row.and_then(|row| {
+            codec::decode::<(Attempt, Others)>(ROW_VERSION, &row, PAST_BYTES_MAX).ok()
+        });
         if let Some((_, mut others)) = result.filter(|(of, _)| of.0 == number) {
-            // Hide the Slurm steps: everyone may call this route, and step names reveal the job's programs.
+            // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
+            // programs.
             others.set(lote_shared::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
             add_result(told, &others);
         }
@@ -112,7 +126,8 @@ fn add_result(attempt: &mut AttemptDetails, result: &Others) {
     if let Some(signal) = result.get::<i32>("signal") {
         attempt.outcome = format!("{} (killed by signal {signal})", attempt.outcome);
     }
-    // A worker chooses the result's property names, so drop names that would duplicate the attempt's own JSON fields.
+    // A worker chooses the result's property names, so drop names that would duplicate the
+    // attempt's own JSON fields.
     let own = json!(attempt);
     attempt.result = result.members();
     attempt.result.retain(|name, _| own.get(name).is_none());
@@ -121,7 +136,8 @@ fn add_result(attempt: &mut AttemptDetails, result: &Others) {
 /// The name of a node, even if the node is gone.
 pub fn node_name(cluster: &Cluster, key: NodeKey) -> String {
     let here = cluster.node(key).map(|node| node.id.clone());
-    here.or_else(|| cluster.departed_node(key).map(|node| node.id.clone())).unwrap_or_else(|| key.to_string())
+    here.or_else(|| cluster.departed_node(key).map(|node| node.id.clone()))
+        .unwrap_or_else(|| key.to_string())
 }
 
 /// The name of a node's machine, or the node's own name if the machine is not known.
@@ -133,8 +149,14 @@ fn said(error: &ResizeError) -> String {
     format!("{}: {}", error.code, error.message)
 }
 
-/// Formats a wait reason with the node's name instead of its number, and adds why a pool has no nodes or no working ones.
-pub fn reason(cluster: &Cluster, caller: &Caller, job: Option<&JobRecord>, reason: &WaitReason) -> String {
+/// Formats a wait reason with the node's name instead of its number, and adds why a pool has no
+/// nodes or no working ones.
+pub fn reason(
+    cluster: &Cluster,
+    caller: &Caller,
+    job: Option<&JobRecord>,
+    reason: &WaitReason,
+) -> String {
     match reason {
         WaitReason::NoReadyNode { nodes: 0, .. } => {
             let pool = job.and_then(|job| cluster.pool_by_id(job.account, &job.spec.pool));
@@ -177,13 +199,18 @@ fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecor
         task: task.id.to_string(),
         state: task.state().into(),
         standing: Some(super::task_table::status(cluster, task)),
-        waits_because: cluster.explain_task(task.key).map(|why| reason(cluster, caller, Some(job), &why)),
+        waits_because: cluster
+            .explain_task(task.key)
+            .map(|why| reason(cluster, caller, Some(job), &why)),
         waits_for_ever: cluster.never(task.key).map(|never| never.to_string()),
         required_slots: task.slots,
         created: task.created.to_string(),
         state_changed: task.state_changed.to_string(),
-        // A task that a user terminated is marked completed at once, but its process may still be writing.
-        end_confirmed: Some(matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none()),
+        // A task that a user terminated is marked completed at once, but its process may still be
+        // writing.
+        end_confirmed: Some(
+            matches!(task.place, TaskPlace::Completed { .. }) && task.held_by().is_none(),
+        ),
         retries: task.retry_count,
         requeues: task.requeue_count,
         restarts: cluster.restart_count(task),
@@ -195,7 +222,11 @@ fn of_task(cluster: &Cluster, caller: &Caller, job: &JobRecord, task: &TaskRecor
     }
 }
 
-async fn job(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
+async fn job(
+    caller: Caller,
+    path: web::Path<String>,
+    watch: web::Data<StatusSources>,
+) -> HttpResponse {
     let found = watch.engine.read(|cluster| {
         let job = cluster.job_by_id(caller.account, &JobId::new(&path).ok()?)?;
         Some(of_job(cluster, &caller, job))
@@ -228,7 +259,11 @@ fn of_job(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobDetails {
 }
 
 /// The report names files, so only a caller who may read the job gets it.
-pub fn results_report(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<ResultsReport> {
+pub fn results_report(
+    cluster: &Cluster,
+    caller: &Caller,
+    job: &JobRecord,
+) -> Option<ResultsReport> {
     if !caller.may_read(cluster, job.id.as_str()) {
         return None;
     }
@@ -245,7 +280,8 @@ fn skipped_by(cluster: &Cluster, job: &JobRecord) -> Vec<JobSummary> {
         .collect()
 }
 
-/// Summarises the task's large input files in Lote's own storage, and how many of their bytes each node holds.
+/// Summarises the task's large input files in Lote's own storage, and how many of their bytes each
+/// node holds.
 async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
     let inputs = watch.inputs.clone();
     let pool = watch.engine.read(|cluster| {
@@ -253,32 +289,44 @@ async fn of_input(watch: &StatusSources, task: TaskKey) -> Option<LargeInput> {
         cluster.pool_by_id(job.account, &job.spec.pool).map(|pool| pool.key)
     });
     let found = web::block(move || {
-        let files = inputs.of(&[task]).into_iter().next().map(|(_, files)| files).unwrap_or_default();
+        let files =
+            inputs.of(&[task]).into_iter().next().map(|(_, files)| files).unwrap_or_default();
         let held = pool.map(|pool| inputs.held(pool, &files)).unwrap_or_default();
         (files, held)
     });
     let (files, held) = found.await.ok().filter(|(files, _)| !files.is_empty())?;
     let held_by = watch.engine.read(|cluster| {
-        let of_node = |held: &Held| HeldInput { node: node_name(cluster, held.node), bytes: held.bytes };
+        let of_node =
+            |held: &Held| HeldInput { node: node_name(cluster, held.node), bytes: held.bytes };
         held.iter().take(NEAR_SHOWN_MAX).map(of_node).collect()
     });
-    Some(LargeInput { files: files.len(), bytes: files.iter().map(|file| file.length).sum(), held_by })
+    Some(LargeInput {
+        files: files.len(),
+        bytes: files.iter().map(|file| file.length).sum(),
+        held_by,
+    })
 }
 
-/// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read from their stored rows.
+/// Describes the latest attempt, if it is unfinished or completed the task. Other attempts are read
+/// from their stored rows.
 fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
     let outcome = match (task.place, task.ending) {
-        (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, Some(Ending::Closed)) => {
-            "its end is not confirmed"
-        }
+        (
+            TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent,
+            Some(Ending::Closed),
+        ) => "its end is not confirmed",
         (TaskPlace::Ready | TaskPlace::Waiting { .. } | TaskPlace::Dependent, _) => return None,
         (TaskPlace::Assigned { .. } | TaskPlace::Preparing { launched: true, .. }, _) => {
             "given to the node, not started"
         }
         (TaskPlace::Preparing { .. }, _) => "waits for the job's preparation on the node",
-        (TaskPlace::Coordinating { launched: false, .. }, _) => "runs the coordination command on its nodes",
+        (TaskPlace::Coordinating { launched: false, .. }, _) => {
+            "runs the coordination command on its nodes"
+        }
         (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, None) => "running",
-        (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, Some(_)) => "running, asked to end",
+        (TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }, Some(_)) => {
+            "running, asked to end"
+        }
         (TaskPlace::Completed { result: TaskResult::Success }, _) => "success",
         (TaskPlace::Completed { result: TaskResult::Failure }, _) => "failure",
     };
@@ -297,12 +345,16 @@ fn latest(cluster: &Cluster, task: &TaskRecord) -> Option<AttemptDetails> {
 
 fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     let (outcome, exit_code) = match &past.outcome {
-        PastOutcome::Exited { exit_code } => ("ended by itself, retried".to_owned(), Some(*exit_code)),
+        PastOutcome::Exited { exit_code } => {
+            ("ended by itself, retried".to_owned(), Some(*exit_code))
+        }
         PastOutcome::Killed => ("ended on request, given out again".to_owned(), None),
         PastOutcome::Lost { .. } if !may_read => ("lost by its node".to_owned(), None),
         PastOutcome::CannotStart { .. } if !may_read => ("could not start there".to_owned(), None),
         PastOutcome::Lost { reason } => (format!("lost by its node: {reason}"), None),
-        PastOutcome::OverMemory { used_mib, limit_mib } => (Mib(*limit_mib).exceeded_by(*used_mib), None),
+        PastOutcome::OverMemory { used_mib, limit_mib } => {
+            (Mib(*limit_mib).exceeded_by(*used_mib), None)
+        }
         PastOutcome::Interrupted(cause) => (format!("ended because {cause}"), None),
         PastOutcome::CannotStart { reason } => (format!("could not start there: {reason}"), None),
         PastOutcome::HostLost => ("its host was lost or restarted".to_owned(), None),
@@ -318,7 +370,11 @@ fn of_past(past: &PastAttempt, may_read: bool) -> AttemptDetails {
     }
 }
 
-async fn pool(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSources>) -> HttpResponse {
+async fn pool(
+    caller: Caller,
+    path: web::Path<String>,
+    watch: web::Data<StatusSources>,
+) -> HttpResponse {
     let groups = watch.tree.inspect().await;
     let Some((key, mut body)) = whole_pool(&watch.engine, &caller, &path).await else {
         return not_found("pool", &path);
@@ -336,7 +392,8 @@ async fn pool(caller: Caller, path: web::Path<String>, watch: web::Data<StatusSo
     HttpResponse::Ok().json(body)
 }
 
-/// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the pool has no formula.
+/// The last result of a pool's autoscale formula and the time of its next evaluation; `None` if the
+/// pool has no formula.
 fn scaling(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
     let scaling = cluster.pool_scaling(pool).filter(|scaling| scaling.settings.is_some());
     scaling.map(|scaling| {
@@ -352,7 +409,11 @@ fn scaling(cluster: &Cluster, pool: PoolKey) -> Option<FormulaRun> {
 }
 
 /// Returns a pool with all its nodes; `None` if the pool does not exist.
-pub async fn whole_pool(engine: &Engine, caller: &Caller, id: &str) -> Option<(PoolKey, PoolDetails)> {
+pub async fn whole_pool(
+    engine: &Engine,
+    caller: &Caller,
+    id: &str,
+) -> Option<(PoolKey, PoolDetails)> {
     let id = PoolId::new(id).ok()?;
     let (pool, mut body) = engine.read(|cluster| {
         let pool = cluster.pool_by_id(caller.account, &id)?;
@@ -396,7 +457,9 @@ fn in_pool(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> NodeSummary
 fn of_pool(cluster: &Cluster, pool: &PoolRecord) -> PoolDetails {
     let ready = cluster.pool_ready(pool.key);
     let ready = ready.map(|view| {
-        view.jobs_by_use().flat_map(|job| view.tasks(job.job).map(|(_, tasks)| tasks.len())).sum::<usize>()
+        view.jobs_by_use()
+            .flat_map(|job| view.tasks(job.job).map(|(_, tasks)| tasks.len()))
+            .sum::<usize>()
     });
     PoolDetails {
         pool: pool.id.to_string(),
@@ -427,14 +490,16 @@ async fn node(
 /// The pool's node on the worker of this name, if the pool has exactly one there.
 fn only_node_on<'a>(cluster: &'a Cluster, pool: PoolKey, worker: &str) -> Option<&'a NodeRecord> {
     let hosts = cluster.hosts().filter(|host| host.name == worker);
-    let mut nodes = hosts.flat_map(|host| cluster.nodes_on_host(host.key)).filter(|node| node.pool == pool);
+    let mut nodes =
+        hosts.flat_map(|host| cluster.nodes_on_host(host.key)).filter(|node| node.pool == pool);
     let first = nodes.next();
     if nodes.next().is_some() { None } else { first }
 }
 
 pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Option<NodeDetails> {
     let pool = cluster.pool_by_id(caller.account, &PoolId::new(pool).ok()?)?;
-    let node = cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
+    let node =
+        cluster.node_by_id(pool.key, name).or_else(|| only_node_on(cluster, pool.key, name))?;
     let host = cluster.host(node.host);
     let held = cluster.attempts_on(node.key).take(HELD_MAX).filter_map(|held| {
         let subtask = cluster.subtask(held.attempt.task);
@@ -464,7 +529,11 @@ pub fn of_node(cluster: &Cluster, caller: &Caller, pool: &str, name: &str) -> Op
         scheduling: node.scheduling.into(),
         failure: node_failures::of_node(cluster, caller, node),
         leaving: node.leaving.is_some() && !cluster.is_renewed(node.key),
-        errors: node.errors.iter().map(|error| format!("{}: {}", error.code, error.message)).collect(),
+        errors: node
+            .errors
+            .iter()
+            .map(|error| format!("{}: {}", error.code, error.message))
+            .collect(),
         tasks_run: node.tasks_run,
         tasks_succeeded: node.tasks_succeeded,
         holds: held.collect(),

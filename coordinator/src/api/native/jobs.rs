@@ -1,4 +1,5 @@
-//! `/lote/inspect/jobs`: the jobs of an account with their numbers, the newest first, for `lote job list`. Signed like a Batch request.
+//! `/lote/inspect/jobs`: the jobs of an account with their numbers, the newest first, for
+//! `lote job list`. Signed like a Batch request.
 //!
 //! The console's job list and `lote status` also use this module.
 
@@ -35,7 +36,8 @@ pub fn standing(cluster: &Cluster, job: &JobRecord) -> JobStatus {
         return JobStatus::Disabled;
     }
     let counts = job.counts;
-    // Tasks that failed on their own are in failure groups; the remaining failed tasks were terminated.
+    // Tasks that failed on their own are in failure groups; the remaining failed tasks were
+    // terminated.
     let explained = || cluster.failure_groups(job.key).map(|(.., tasks)| tasks).sum::<u64>();
     let may_be_ended = job.state == JobState::Completed && counts.failed > 0;
     JobStatusInputs {
@@ -100,8 +102,10 @@ pub fn after(
     order: Order,
     place: Option<JobCursor>,
 ) -> Box<dyn Iterator<Item = &JobRecord> + '_> {
-    let before = |are_over| place.filter(|(is_over, _)| *is_over == are_over || order == Order::Newest);
-    let jobs = |are_over| cluster.newest_jobs(account, are_over, before(are_over).map(|(_, job)| job));
+    let before =
+        |are_over| place.filter(|(is_over, _)| *is_over == are_over || order == Order::Newest);
+    let jobs =
+        |are_over| cluster.newest_jobs(account, are_over, before(are_over).map(|(_, job)| job));
     match order {
         Order::OpenFirst if place.is_some_and(|(is_over, _)| is_over) => Box::new(jobs(true)),
         Order::OpenFirst => Box::new(jobs(false).chain(jobs(true))),
@@ -117,7 +121,8 @@ pub fn after(
     }
 }
 
-/// Returns up to `most` matching jobs after the list position `place`. If more may follow, also returns the last position examined.
+/// Returns up to `most` matching jobs after the list position `place`. If more may follow, also
+/// returns the last position examined.
 pub async fn find(
     engine: &Engine,
     account: AccountId,
@@ -176,7 +181,8 @@ struct JobsQuery {
 #[derive(Debug, Default)]
 struct Filter {
     standing: Vec<JobStatus>,
-    /// The owner whose jobs are selected. `Some(None)` selects the jobs that the account itself owns.
+    /// The owner whose jobs are selected. `Some(None)` selects the jobs that the account itself
+    /// owns.
     owner: Option<Option<String>>,
     since: Timestamp,
     name: String,
@@ -187,11 +193,17 @@ impl Filter {
         let text = &wanted.standing;
         let named = text.split(',').filter(|one| !one.is_empty()).map(str::parse);
         let standing = named.collect::<Result<Vec<JobStatus>, String>>();
-        let standing =
-            standing.map_err(|why| Error::query(Code::InvalidQueryParameterValue, "standing", text, why))?;
+        let standing = standing
+            .map_err(|why| Error::query(Code::InvalidQueryParameterValue, "standing", text, why))?;
         let of_other = (!wanted.owner.is_empty()).then(|| Some(wanted.owner.clone()));
-        let owner = if wanted.mine { Some(caller.person_name().map(str::to_owned)) } else { of_other };
-        Ok(Filter { standing, owner, since: Timestamp(wanted.since), name: wanted.name.to_lowercase() })
+        let owner =
+            if wanted.mine { Some(caller.person_name().map(str::to_owned)) } else { of_other };
+        Ok(Filter {
+            standing,
+            owner,
+            since: Timestamp(wanted.since),
+            name: wanted.name.to_lowercase(),
+        })
     }
 
     fn passes(&self, cluster: &Cluster, caller: &Caller, job: &JobRecord) -> bool {
@@ -207,7 +219,11 @@ impl Filter {
     }
 }
 
-async fn list(caller: Caller, wanted: web::Query<JobsQuery>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn list(
+    caller: Caller,
+    wanted: web::Query<JobsQuery>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let filter = match Filter::new(&wanted, &caller) {
         Ok(filter) => filter,
         Err(error) => return refuse(&error),
@@ -236,9 +252,13 @@ async fn listed(engine: &Engine, caller: &Caller, filter: &Filter, most: usize) 
     let account = caller.account;
     let passes = |cluster: &Cluster, job: &JobRecord| filter.passes(cluster, caller, job);
     let most = most.min(SHOWN_MAX);
-    let (found, next) = find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
+    let (found, next) =
+        find(engine, account, (Order::Newest, None), passes, most, usize::MAX).await;
     let more = match next {
-        Some(_) => find(engine, account, (Order::Newest, next), passes, usize::MAX, usize::MAX).await.0.len(),
+        Some(_) => find(engine, account, (Order::Newest, next), passes, usize::MAX, usize::MAX)
+            .await
+            .0
+            .len(),
         None => 0,
     };
     let turns = turn::of_jobs(engine, account, &found).await;
@@ -281,8 +301,11 @@ mod tests {
         assert_eq!(job(JobState::Active, "", [5, 0, 0, 0]), "waiting");
         assert_eq!(job(JobState::Active, "", [0, 0, 9, 0]), "idle");
         assert_eq!(job(JobState::Disabled, "", [5, 0, 0, 0]), "disabled");
-        let awaits =
-            JobStatusInputs { state: JobState::Disabled, waits_for_jobs: true, ..JobStatusInputs::default() };
+        let awaits = JobStatusInputs {
+            state: JobState::Disabled,
+            waits_for_jobs: true,
+            ..JobStatusInputs::default()
+        };
         assert_eq!(awaits.standing(), JobStatus::Waiting);
         assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 0, 0]), "done");
         assert_eq!(job(JobState::Completed, "AllTasksCompleted", [0, 0, 3, 1]), "failed");
@@ -296,6 +319,8 @@ mod tests {
         for standing in JobStatus::ALL {
             assert_eq!(standing.as_str().parse(), Ok(standing));
         }
-        assert!("active".parse::<JobStatus>().unwrap_err().contains("`active` is no state of a job"));
+        assert!(
+            "active".parse::<JobStatus>().unwrap_err().contains("`active` is no state of a job")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/label`: changes an option that Slurm's commands keep with a job. `…/script`: returns the job's script.
+//! `/lote/jobs/{job}/label`: changes an option that Slurm's commands keep with a job. `…/script`:
+//! returns the job's script.
 
 use super::{needs, refuse};
 use crate::api::batch::errors::{Code, Error};
@@ -39,7 +40,11 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
     api.engine.linearize().await?;
     let spec = api.engine.read(|cluster| {
         Ok::<_, Error>(
-            cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?.spec.clone(),
+            cluster
+                .job(lookup::job_key(cluster, account, job)?)
+                .ok_or(Code::JobNotFound)?
+                .spec
+                .clone(),
         )
     })?;
     if let Label::Qos(qos) = &label {
@@ -52,19 +57,28 @@ async fn set(api: &BatchApi, caller: &Caller, job: &str, label: Label) -> Result
     let who = api.engine.read(|cluster| caller.who(cluster));
     access::check_job(&who, &access::AccessProperties::of(&spec), patch.priority, false)?;
     api.engine
-        .propose(account, Action::JobPatch { job: spec.id.clone(), condition: Condition::default(), patch })
+        .propose(
+            account,
+            Action::JobPatch { job: spec.id.clone(), condition: Condition::default(), patch },
+        )
         .await??;
     Ok(())
 }
 
 /// Refuses a QOS that would misstate whether the job is preemptible.
-fn check_qos(cluster: &Cluster, account: AccountId, spec: &JobSpec, qos: Option<&str>) -> Result<(), Error> {
+fn check_qos(
+    cluster: &Cluster,
+    account: AccountId,
+    spec: &JobSpec,
+    qos: Option<&str>,
+) -> Result<(), Error> {
     let Some(pool) = cluster.pool_by_id(account, &spec.pool) else { return Ok(()) };
     let names = &pool.spec.rules.preemptible_qos;
     let is_preemptible = spec.request.as_ref().is_some_and(|demand| demand.is_preemptible);
     if !names.is_empty() && is_qos_among(qos, names) != is_preemptible {
-        return Err(Error::new(Code::OperationInvalidForCurrentState)
-            .because("A job cannot change whether it is preemptible; submit it again with this QOS."));
+        return Err(Error::new(Code::OperationInvalidForCurrentState).because(
+            "A job cannot change whether it is preemptible; submit it again with this QOS.",
+        ));
     }
     Ok(())
 }
@@ -72,7 +86,8 @@ fn check_qos(cluster: &Cluster, account: AccountId, spec: &JobSpec, qos: Option<
 /// Returns `None` for a label that changes the job's size.
 fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
     let resources = spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
-    let mut order = spec.slurm_order().map_or_else(|| Order::of_other_job(resources), Cow::into_owned);
+    let mut order =
+        spec.slurm_order().map_or_else(|| Order::of_other_job(resources), Cow::into_owned);
     let mut display_name = None;
     let mut priority = None;
     match label {
@@ -80,7 +95,11 @@ fn patch(spec: &JobSpec, label: Label) -> Result<Option<JobPatch>, Error> {
         Label::Account(text) => order.account = text,
         Label::Qos(text) => order.qos = text,
         Label::Name(name) if name.is_empty() || name.len() > NAME_BYTES_MAX => {
-            return Err(Error::property("name", "", format!("a name has 1 to {NAME_BYTES_MAX} bytes")));
+            return Err(Error::property(
+                "name",
+                "",
+                format!("a name has 1 to {NAME_BYTES_MAX} bytes"),
+            ));
         }
         Label::Name(name) => display_name = Some(name),
         Label::Nice(nice) => {
@@ -106,14 +125,15 @@ async fn script(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>
         let task = api.engine.read(|cluster| {
             lookup::job_key(cluster, caller.account, &job).map(|job| cluster.first_task(job))
         })?;
-        let spec = task.map(|task| api.engine.task_spec(caller.account, task)).transpose()?.flatten();
-        spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text).ok_or_else(
-            || {
+        let spec =
+            task.map(|task| api.engine.task_spec(caller.account, task)).transpose()?.flatten();
+        spec.and_then(|spec| spec.process.filter(|process| process.start.is_script())?.text)
+            .ok_or_else(|| {
                 Error::new(Code::ResourceNotFound).because(
-                    "The job has no script, or one that was sent as a file because it is large or not UTF-8.",
+                    "The job has no script, or one that was sent as a file because it is large or \
+                     not UTF-8.",
                 )
-            },
-        )
+            })
     };
     found.await.map_or_else(|error| refuse(&error), |text| HttpResponse::Ok().json(text))
 }

@@ -1,7 +1,9 @@
-//! `/lote/storage/links`: creates links that give read access to one file without an account. Signed like a Batch request. A link grants
-//! access to others, so creating one requires the right to change the container.
+//! `/lote/storage/links`: creates links that give read access to one file without an account.
+//! Signed like a Batch request. A link grants access to others, so creating one requires the right
+//! to change the container.
 //!
-//! All links of a container refer to one of its access policies. Removing that policy revokes them all.
+//! All links of a container refer to one of its access policies. Removing that policy revokes them
+//! all.
 
 use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
@@ -59,10 +61,16 @@ async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<S
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
     if !policies.iter().any(|policy| policy.id == POLICY) {
-        policies.push(AccessPolicy { id: POLICY.to_owned(), start: None, expiry: None, permissions: None });
+        policies.push(AccessPolicy {
+            id: POLICY.to_owned(),
+            start: None,
+            expiry: None,
+            permissions: None,
+        });
         set(api, account, container, policies).await?;
     }
-    let record = api.engine.read(|cluster| cluster.account(account).cloned()).ok_or(Code::InternalError)?;
+    let record =
+        api.engine.read(|cluster| cluster.account(account).cloned()).ok_or(Code::InternalError)?;
     let sas = ContainerSas {
         account: &record.name,
         key: record.keys.first().map(Vec::as_slice).unwrap_or_default(),
@@ -74,7 +82,11 @@ async fn link(api: &BatchApi, caller: &Caller, wanted: &LinkRequest) -> Result<S
     Ok(sas::sign_link(&sas, blob, POLICY))
 }
 
-async fn remove(caller: Caller, container: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn remove(
+    caller: Caller,
+    container: web::Path<String>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let removed = async {
         let mut policies = policies(&api, &caller, &container).await?;
         policies.retain(|policy| policy.id != POLICY);
@@ -88,7 +100,8 @@ async fn remove(caller: Caller, container: web::Path<String>, api: web::Data<Bat
 
 /// Returns a container's access policies, after checking that the caller may change its links.
 async fn policies(api: &BatchApi, caller: &Caller, name: &str) -> Result<Vec<AccessPolicy>, Error> {
-    // Refuse tokens that belong to neither a key holder nor a user: the link would outlive the token.
+    // Refuse tokens that belong to neither a key holder nor a user: the link would outlive the
+    // token.
     if !caller.holds_key && caller.person.is_none() {
         return Err(Code::InsufficientAccountPermissions.into());
     }

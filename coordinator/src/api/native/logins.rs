@@ -1,4 +1,5 @@
-//! `/lote/whoami` identifies the caller. `/lote/logins` lets operators sign in a user who has no access to a cluster machine.
+//! `/lote/whoami` identifies the caller. `/lote/logins` lets operators sign in a user who has no
+//! access to a cluster machine.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -13,12 +14,10 @@ use serde::Deserialize;
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig, passes: Passes) {
-    config.app_data(web::Data::new(passes)).page(For::Everyone, Method::GET, "/lote/whoami", whoami).page(
-        For::Operator,
-        Method::POST,
-        "/lote/logins",
-        make,
-    );
+    config
+        .app_data(web::Data::new(passes))
+        .page(For::Everyone, Method::GET, "/lote/whoami", whoami)
+        .page(For::Operator, Method::POST, "/lote/logins", make);
 }
 
 async fn whoami(caller: Caller, api: web::Data<BatchApi>) -> HttpResponse {

@@ -21,7 +21,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// The longer timeout for the submitting machine and the first other host, because their answers decide the result.
+/// The longer timeout for the submitting machine and the first other host, because their answers
+/// decide the result.
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// The timeout of a second look. It allows for an automount, or a slow directory of users.
 const PATIENT_ANSWERS_WITHIN: Duration = Duration::from_secs(15);
@@ -48,8 +49,12 @@ async fn look(
 
         let (Candidates { mut hosts, usable, lost }, now, after) = api.engine.read(|cluster| {
             let who = caller.who(cluster);
-            let after =
-                cluster.awaited_in((caller.account, who.person()), &look.folder, &look.name, &look.after);
+            let after = cluster.awaited_in(
+                (caller.account, who.person()),
+                &look.folder,
+                &look.name,
+                &look.after,
+            );
             (Candidates::of(cluster, &caller, &look), cluster.clock(), after)
         });
         if let Some(marker) = look.marker {
@@ -62,7 +67,8 @@ async fn look(
             .iter()
             .find(|host| host.is_own && matches!(host.sight, Sight::Same { is_owner: true, .. }))
             .map(|host| host.key);
-        let is_courier_silent = courier.is_none() && hosts.iter().any(|host| host.is_own && host.is_silent);
+        let is_courier_silent =
+            courier.is_none() && hosts.iter().any(|host| host.is_own && host.is_silent);
         hosts.retain(|host| usable.contains(&host.key));
         // Results delivered before this moment are already in the folder.
         Ok::<_, Error>(Sights {
@@ -90,7 +96,8 @@ struct Candidates {
 
 impl Candidates {
     fn of(cluster: &Cluster, caller: &Caller, look: &Look) -> Candidates {
-        let pool = PoolId::new(&look.pool).ok().and_then(|id| cluster.pool_by_id(caller.account, &id));
+        let pool =
+            PoolId::new(&look.pool).ok().and_then(|id| cluster.pool_by_id(caller.account, &id));
         let mut slots = BTreeMap::<HostKey, u16>::new();
         for node in pool.into_iter().flat_map(|pool| cluster.nodes_of(pool.key, None)) {
             let most = slots.entry(node.host).or_default();
@@ -107,7 +114,8 @@ impl Candidates {
         for host in cluster.present_hosts() {
             let sight = unanswered(cluster, host, look, slots.get(&host.key).copied());
             // A pool without nodes may later get nodes on any host.
-            let is_in_pool = slots.is_empty() || slots.contains_key(&host.key) || coming.contains(&host.key);
+            let is_in_pool =
+                slots.is_empty() || slots.contains_key(&host.key) || coming.contains(&host.key);
             let is_admitted = look.hosts.admits(&host.name, &host.capacity);
             if host.state == HostState::Lost {
                 found.lost.extend(is_admitted.then_some(sight));
@@ -144,7 +152,8 @@ fn unanswered(cluster: &Cluster, host: &HostRecord, look: &Look, slots: Option<u
 
 async fn ask(files: &HostFiles, hosts: &mut [HostSight], request: &Request, is_patient: bool) {
     let begun = Instant::now();
-    // Tracks whether a first answer is still missing from the other hosts (index 0) and from the submitter's own host (index 1).
+    // Tracks whether a first answer is still missing from the other hosts (index 0) and from the
+    // submitter's own host (index 1).
     let mut is_awaited = [false, true].map(|is_own| hosts.iter().any(|host| host.is_own == is_own));
     let asked = hosts.iter_mut().filter(|host| !host.is_old).map(|host| async move {
         loop {

@@ -1,5 +1,6 @@
-//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: the resource usage of ended tasks, and the current usage of a running task. This module
-//! also provides the notes about GPUs in `lote status`.
+//! `/lote/jobs/{job}/use` and `…/tasks/{task}/use`: the resource usage of ended tasks, and the
+//! current usage of a running task. This module also provides the notes about GPUs in
+//! `lote status`.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -24,7 +25,8 @@ use std::time::Duration;
 
 /// Maximum number of tasks, counted from the first, that a job's usage figures cover.
 const TASKS_MAX: usize = 1_000;
-/// How long after a task's end its usage report may arrive. After this time the report counts as lost.
+/// How long after a task's end its usage report may arrive. After this time the report counts as
+/// lost.
 const ARRIVES_WITHIN_MS: u64 = 3_000;
 const WARNINGS_MAX: usize = 10;
 const MACHINES_AT_ONCE: usize = 8;
@@ -60,7 +62,8 @@ async fn task(
     }
 }
 
-/// Measures a task's current usage on each of its machines. The result is empty if the task is not running.
+/// Measures a task's current usage on each of its machines. The result is empty if the task is not
+/// running.
 pub async fn of_task(
     engine: &Engine,
     hosts: &HostFiles,
@@ -117,7 +120,8 @@ fn idle_warnings(cluster: &Cluster, job: JobKey) -> Vec<String> {
         };
         let idle_for = duration(now.since_ms(span.since));
         format!(
-            "task {} has left its GPUs idle for {idle_for}; {when}it may be ended for a waiting job",
+            "task {} has left its GPUs idle for {idle_for}; {when}it may be ended for a waiting \
+             job",
             task.id
         )
     })
@@ -129,8 +133,8 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
     let (mut used, tasks) = engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, id)?).ok_or(Code::JobNotFound)?;
         let tasks = cluster.latest_tasks(job.key, None).take(TASKS_MAX);
-        let tasks =
-            tasks.filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
+        let tasks = tasks
+            .filter(|task| task.state() == TaskState::Completed && run_ms(task) >= NOTABLE_RUN_MS);
         let asked = job.spec.request.as_ref().map(|demand| demand.resources).unwrap_or_default();
         let used = JobUse {
             asked,
@@ -146,7 +150,8 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
         if engine.task_spec(account, task.key)?.is_none_or(|spec| spec.container.is_some()) {
             continue;
         }
-        let Some(usage) = row::<Usage>(engine, &keys::usage(account, task.key, task.attempt)) else {
+        let Some(usage) = row::<Usage>(engine, &keys::usage(account, task.key, task.attempt))
+        else {
             used.awaited += u64::from(has_just_ended(&task));
             continue;
         };
@@ -154,7 +159,8 @@ pub fn of_job(engine: &Engine, account: AccountId, id: &str) -> Result<JobUse, E
         used.run_ms += run_ms(&task);
         used.cpu_ms = used.cpu_ms.saturating_add(usage.user_ms.saturating_add(usage.kernel_ms));
         used.peak_mib = used.peak_mib.max(peak_mib(engine, account, task.key, task.attempt));
-        let result = row::<(Attempt, Others)>(engine, &keys::result(account, task.key, task.attempt));
+        let result =
+            row::<(Attempt, Others)>(engine, &keys::result(account, task.key, task.attempt));
         let load = result
             .filter(|(of, _)| *of == task.attempt)
             .and_then(|(_, result)| result.get::<u32>(GPU_PERCENT));
@@ -170,7 +176,12 @@ pub(super) fn has_just_ended(task: &TaskRecord) -> bool {
 }
 
 /// The peak memory of an attempt's largest process. Reads from disk.
-pub(super) fn peak_mib(engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) -> Option<u64> {
+pub(super) fn peak_mib(
+    engine: &Engine,
+    account: AccountId,
+    task: TaskKey,
+    attempt: Attempt,
+) -> Option<u64> {
     let (of, mib) = row::<(Attempt, u32)>(engine, &keys::peak(account, task, attempt))?;
     (of == attempt).then_some(mib.into())
 }
@@ -179,57 +190,63 @@ pub(super) fn row<T: DeserializeOwned>(engine: &Engine, key: &[u8]) -> Option<T>
     codec::decode(ROW_VERSION, &engine.cold(key).ok()??, codec::LIMIT_DEFAULT).ok()
 }
 
-/// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that supervise tasks). Operators get all
-/// notes; other users learn only of the idle GPUs of their own jobs, and that the cluster has no worker.
+/// Returns notes for `lote status` about workers, their GPUs and their keepers (the processes that
+/// supervise tasks). Operators get all notes; other users learn only of the idle GPUs of their own
+/// jobs, and that the cluster has no worker.
 pub fn notes(cluster: &Cluster, caller: &Caller) -> Vec<String> {
     let is_operator = caller.who(cluster) == Who::Operator;
     let mut notes = Vec::new();
     if cluster.hosts_after(HostKey::default()).next().is_none() {
         notes.push(
-            "the cluster has no worker, so no task can run; `lote token create` shows how to add one"
-                .to_owned(),
+            "the cluster has no worker, so no task can run; `lote token create` shows how to add \
+             one"
+            .to_owned(),
         );
     }
     for host in cluster.hosts_after(HostKey::default()) {
-        let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else { continue };
+        let (Some(condition), name) = (cluster.host_condition(host.key), &host.name) else {
+            continue;
+        };
         if condition.has_old_keeper && is_operator {
             let remedy = if cluster.host_speaks(host.key, SHUTDOWN_PROTOCOL) {
                 format!(
-                    "the worker replaces it once nothing runs there, which `lote host drain {name}` hastens"
+                    "the worker replaces it once nothing runs there, which `lote host drain \
+                     {name}` hastens"
                 )
             } else {
                 "upgrade the worker, which then replaces it".to_owned()
             };
             notes.push(format!(
-                "the keeper on {name} is older than its worker, so a shutdown cuts its tasks' grace time short \
-                 (a keeper from before 7732dae also lacks kernel limits and folder snapshots, and ends its tasks in an outage); {remedy}"
+                "the keeper on {name} is older than its worker, so a shutdown cuts its tasks' \
+                 grace time short (a keeper from before 7732dae also lacks kernel limits and \
+                 folder snapshots, and ends its tasks in an outage); {remedy}"
             ));
         }
         if is_operator {
             let warnings = cluster.machine_faults(host.key).iter().filter(|fault| !fault.is_fatal);
             notes.extend(warnings.map(|fault| format!("worker {name}: {}", fault.message)));
         }
-        notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| {
-            match trouble {
-                GpuTrouble::Lost => is_operator
-                    .then(|| format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")),
-                GpuTrouble::Foreign => is_operator.then(|| {
+        notes.extend(condition.gpu_troubles.iter().filter_map(|(gpu, trouble)| match trouble {
+            GpuTrouble::Lost => is_operator.then(|| {
+                format!("GPU {gpu} of {name} has fallen off the bus, and is not handed out")
+            }),
+            GpuTrouble::Foreign => is_operator.then(|| {
+                format!(
+                    "a process outside Lote computes on GPU {gpu} of {name}, which is handed out \
+                     last"
+                )
+            }),
+            GpuTrouble::Idle(task) => {
+                let task = cluster.task(*task).filter(|task| task.state() == TaskState::Running)?;
+                let job = cluster.job(task.job)?;
+                let is_own =
+                    job.account == caller.account && cluster.exact_owner(job.key) == caller.person;
+                (is_operator || is_own).then(|| {
                     format!(
-                        "a process outside Lote computes on GPU {gpu} of {name}, which is handed out last"
+                        "task {} of job {} has left GPU {gpu} of {name} idle for over an hour",
+                        task.id, job.id
                     )
-                }),
-                GpuTrouble::Idle(task) => {
-                    let task = cluster.task(*task).filter(|task| task.state() == TaskState::Running)?;
-                    let job = cluster.job(task.job)?;
-                    let is_own =
-                        job.account == caller.account && cluster.exact_owner(job.key) == caller.person;
-                    (is_operator || is_own).then(|| {
-                        format!(
-                            "task {} of job {} has left GPU {gpu} of {name} idle for over an hour",
-                            task.id, job.id
-                        )
-                    })
-                }
+                })
             }
         }));
     }

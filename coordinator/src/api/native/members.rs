@@ -1,5 +1,6 @@
-//! `/lote/tokens` and `/lote/members`: join tokens and cluster members, for the operator's commands. Signed like a Batch request; the
-//! caller must hold a key of the cluster's first account.
+//! `/lote/tokens` and `/lote/members`: join tokens and cluster members, for the operator's
+//! commands. Signed like a Batch request; the caller must hold a key of the cluster's first
+//! account.
 
 use super::status::{busy_nodes, drain, host_state, sharing_hosts};
 use crate::api::batch::{self, For, Pages};
@@ -14,8 +15,8 @@ use crate::{clock, members};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::members::{
-    ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member, Members,
-    NewToken, Removal, TokenView, Tokens,
+    ANY_SIZE, Clock, Endpoints, Lease, Load, Machine, MadeToken, Maintained, Maintenance, Member,
+    Members, NewToken, Removal, TokenView, Tokens,
 };
 use lote_api::states::{MemberState, Reported, TokenState};
 use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
@@ -28,14 +29,16 @@ const BODY_MAX: usize = 4 * 1024;
 const USES_MAX: u32 = 10_000;
 const LIFETIME_MAX_SECONDS: u64 = 366 * 24 * 60 * 60;
 const NOTE_MAX: usize = 200;
-/// How long a request waits for a coordinator's removal to finish. The removal continues after this timeout.
+/// How long a request waits for a coordinator's removal to finish. The removal continues after this
+/// timeout.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Shared data of these routes.
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub engine: Engine,
-    /// The state of the port through which machines join; `None` in a single-machine cluster (`lote up`) that no machine can join.
+    /// The state of the port through which machines join; `None` in a single-machine cluster
+    /// (`lote up`) that no machine can join.
     pub doors: Option<JoinPort>,
     /// This coordinator's peer id.
     pub peer: String,
@@ -99,15 +102,19 @@ pub(super) async fn change_of<T: Serialize>(
 
 fn refused(refusal: &Refusal) -> HttpResponse {
     let (status, code) = match refusal.code {
-        RefusalCode::Membership(code @ (MembershipCode::TokenNotFound | MembershipCode::MemberNotFound)) => {
-            (StatusCode::NOT_FOUND, format!("{code:?}"))
-        }
+        RefusalCode::Membership(
+            code @ (MembershipCode::TokenNotFound | MembershipCode::MemberNotFound),
+        ) => (StatusCode::NOT_FOUND, format!("{code:?}")),
         RefusalCode::Membership(_) if members::waits(refusal.code) => {
             (StatusCode::SERVICE_UNAVAILABLE, "ServerBusy".to_owned())
         }
         RefusalCode::Membership(code) => (StatusCode::CONFLICT, format!("{code:?}")),
-        RefusalCode::InvalidPropertyValue => (StatusCode::BAD_REQUEST, "InvalidPropertyValue".to_owned()),
-        code @ RefusalCode::OperationInvalidForCurrentState => (StatusCode::CONFLICT, format!("{code:?}")),
+        RefusalCode::InvalidPropertyValue => {
+            (StatusCode::BAD_REQUEST, "InvalidPropertyValue".to_owned())
+        }
+        code @ RefusalCode::OperationInvalidForCurrentState => {
+            (StatusCode::CONFLICT, format!("{code:?}"))
+        }
         code => (StatusCode::INTERNAL_SERVER_ERROR, format!("{code:?}")),
     };
     refuse(status, &code, &refusal.detail)
@@ -122,8 +129,8 @@ async fn create_token(
 
 pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     let Some(doors) = &admin.doors else {
-        let message =
-            "this `lote up` has no join port; start it with --allow-join, or make a cluster with `lote init`";
+        let message = "this `lote up` has no join port; start it with --allow-join, or make a \
+                       cluster with `lote init`";
         return refuse(StatusCode::CONFLICT, "NotJoinable", message);
     };
     if doors.is_embedded && wanted.role == MemberRole::Coordinator {
@@ -134,17 +141,21 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
         && wanted.note.len() <= NOTE_MAX;
     if !good {
         let message = format!(
-            "uses must be 1 to {USES_MAX}, expiry 1 s to a year, the note at most {NOTE_MAX} bytes; got {wanted:?}"
+            "uses must be 1 to {USES_MAX}, expiry 1 s to a year, the note at most {NOTE_MAX} \
+             bytes; got {wanted:?}"
         );
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", &message);
     }
     if wanted.grants_trust && (wanted.role != MemberRole::Worker || wanted.uses != 1) {
-        let message = "a token that grants trust admits exactly one worker; create one for each machine";
+        let message =
+            "a token that grants trust admits exactly one worker; create one for each machine";
         return refuse(StatusCode::BAD_REQUEST, "InvalidPropertyValue", message);
     }
     let authority = match doors.authority.fingerprint() {
         Ok(authority) => authority,
-        Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string()),
+        Err(error) => {
+            return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
+        }
     };
     let mut secret = [0; 32];
     rand::rng().fill_bytes(&mut secret);
@@ -152,7 +163,9 @@ pub async fn make_token(admin: &Admin, wanted: NewToken) -> HttpResponse {
     let made = Token { id, role: wanted.role, secret, authority, addresses: doors.addresses() };
     let text = match made.text() {
         Ok(text) => text,
-        Err(error) => return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string()),
+        Err(error) => {
+            return refuse(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", &error.to_string());
+        }
     };
     let expires = clock::wall().plus_ms(wanted.expires_seconds.saturating_mul(1000));
     let secret_hash = token::hash(&secret);
@@ -204,7 +217,8 @@ async fn list<T: Serialize>(admin: &Admin, look: impl FnOnce(&Cluster) -> T) -> 
 }
 
 pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
-    // Also use the wall clock: cluster time advances only with commands, so it lags in an idle cluster.
+    // Also use the wall clock: cluster time advances only with commands, so it lags in an idle
+    // cluster.
     let now = cluster.clock().max(clock::wall());
     let state = |token: &crate::state::TokenRecord| match token {
         token if token.revoked => TokenState::Revoked,
@@ -228,7 +242,12 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
 async fn revoke_token(path: web::Path<String>, admin: web::Data<Admin>) -> HttpResponse {
     match path.parse::<TokenId>() {
         Ok(token) => {
-            change(&admin, Action::TokenRevoke { token }, || json!({ "revoked": token.to_string() })).await
+            change(
+                &admin,
+                Action::TokenRevoke { token },
+                || json!({ "revoked": token.to_string() }),
+            )
+            .await
         }
         Err(error) => refuse(StatusCode::NOT_FOUND, "TokenNotFound", &error.to_string()),
     }
@@ -243,8 +262,11 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
         let machine = host.and_then(|host| cluster.machine_of(host.key));
         let condition = host.and_then(|host| cluster.host_condition(host.key));
         let is_leaving = cluster.is_leaving(&member.peer);
-        let state =
-            if is_leaving { Some(MemberState::Leaving) } else { host.map(|host| host_state(cluster, host)) };
+        let state = if is_leaving {
+            Some(MemberState::Leaving)
+        } else {
+            host.map(|host| host_state(cluster, host))
+        };
         let public = Machine {
             role: member.role.into(),
             name: member.name.clone(),
@@ -282,21 +304,24 @@ pub(super) fn members_of(cluster: &Cluster, farewells: &Farewells) -> Vec<Member
             member: member.member,
             admitted: member.admitted.to_string(),
             token: member.token.map(|token| token.to_string()),
-            is_trusted: (member.role == MemberRole::Worker).then(|| cluster.is_trusted(&member.peer)),
+            is_trusted: (member.role == MemberRole::Worker)
+                .then(|| cluster.is_trusted(&member.peer)),
             needed_for_chunks: is_leaving.then(|| needed(farewells, &member.peer)).flatten(),
         }
     });
     shown.collect()
 }
 
-/// Identifies a member uniquely in `lote host` commands: its name, or its peer id if another member has the same name.
+/// Identifies a member uniquely in `lote host` commands: its name, or its peer id if another member
+/// has the same name.
 pub(super) fn handle<'a>(cluster: &'a Cluster, peer: &'a str) -> &'a str {
     let Some(member) = cluster.member(peer) else { return peer };
     let namesakes = cluster.members().filter(|other| other.name == member.name).count();
     if namesakes == 1 { &member.name } else { peer }
 }
 
-/// The number of chunks for which a leaving coordinator is still needed; `None` if this coordinator has not checked yet.
+/// The number of chunks for which a leaving coordinator is still needed; `None` if this coordinator
+/// has not checked yet.
 fn needed(farewells: &Farewells, peer: &str) -> Option<u64> {
     farewells.needed(peer.parse().ok()?)
 }
@@ -307,17 +332,19 @@ async fn remove_member(
     admin: web::Data<Admin>,
 ) -> HttpResponse {
     let peer = path.into_inner();
-    let forced = match request.query_string().split('&').find(|part| !part.starts_with("api-version=")) {
-        None | Some("" | "force=false") => false,
-        Some("force=true") => true,
-        Some(other) => {
-            let message = format!("`{other}` is no parameter of this; there is `force=true`");
-            return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", &message);
-        }
-    };
+    let forced =
+        match request.query_string().split('&').find(|part| !part.starts_with("api-version=")) {
+            None | Some("" | "force=false") => false,
+            Some("force=true") => true,
+            Some(other) => {
+                let message = format!("`{other}` is no parameter of this; there is `force=true`");
+                return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", &message);
+            }
+        };
     let role = admin.engine.read(|cluster| cluster.member(&peer).map(|member| member.role));
     if forced && role == Some(MemberRole::Coordinator) {
-        let message = "a coordinator is not drained and cannot be forced: it leaves as soon as the others can do without";
+        let message = "a coordinator is not drained and cannot be forced: it leaves as soon as \
+                       the others can do without";
         return refuse(StatusCode::BAD_REQUEST, "InvalidQueryParameterValue", message);
     }
     remove(&admin, peer, forced).await
@@ -413,9 +440,11 @@ async fn trust(
     change(&admin, action, || json!({ "peer": peer, "isTrusted": wanted.is_trusted })).await
 }
 
-/// Starts draining a worker. The host and the state machine finish the removal, even if no client waits for the result.
+/// Starts draining a worker. The host and the state machine finish the removal, even if no client
+/// waits for the result.
 async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpResponse {
-    // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with it.
+    // Revoke the worker's join token if it is still valid; otherwise the worker could rejoin with
+    // it.
     let token = admin.engine.read(|cluster| {
         let token = cluster.member(&peer)?.token?;
         let now = cluster.clock();
@@ -426,7 +455,8 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
     {
         return unavailable(&error);
     }
-    let answer = Removal { revoked_token: token.map(|token| token.to_string()), ..Removal::default() };
+    let answer =
+        Removal { revoked_token: token.map(|token| token.to_string()), ..Removal::default() };
     let drain = Action::HostDrain { peer: peer.clone(), forced };
     match admin.engine.propose(keys::CLUSTER, drain).await {
         Ok(Ok(_)) => {}
@@ -435,15 +465,27 @@ async fn remove_worker(admin: &Admin, peer: String, forced: bool) -> HttpRespons
     }
     let (is_member, nodes) = admin.engine.read(|cluster| {
         let host = cluster.host_by_peer(&peer);
-        (cluster.member(&peer).is_some(), host.map_or(0, |host| cluster.nodes_on_host(host.key).count()))
+        (
+            cluster.member(&peer).is_some(),
+            host.map_or(0, |host| cluster.nodes_on_host(host.key).count()),
+        )
     });
     if is_member {
-        return HttpResponse::Accepted().json(Removal { draining: Some(peer), nodes: Some(nodes), ..answer });
+        return HttpResponse::Accepted().json(Removal {
+            draining: Some(peer),
+            nodes: Some(nodes),
+            ..answer
+        });
     }
-    HttpResponse::Ok().json(Removal { removed: Some(peer), nodes_until_lease_ends: Some(nodes), ..answer })
+    HttpResponse::Ok().json(Removal {
+        removed: Some(peer),
+        nodes_until_lease_ends: Some(nodes),
+        ..answer
+    })
 }
 
-/// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even if no client is waiting.
+/// Marks a coordinator as leaving. The leader then removes that coordinator in a second step, even
+/// if no client is waiting.
 async fn remove_coordinator(admin: &Admin, peer: String) -> HttpResponse {
     let leave = Action::CoordinatorLeave { peer: peer.clone() };
     match members::take_out(&admin.engine, leave).await {

@@ -74,9 +74,14 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Metrics {
         let mut registry = Registry::with_prefix("lote");
-        let requests = register(&mut registry, "batch_requests", "Batch requests by operation and status");
+        let requests =
+            register(&mut registry, "batch_requests", "Batch requests by operation and status");
         let seconds = Histogram::new(SECONDS);
-        registry.register("batch_request_seconds", "Time to answer a Batch request", seconds.clone());
+        registry.register(
+            "batch_request_seconds",
+            "Time to answer a Batch request",
+            seconds.clone(),
+        );
 
         Metrics {
             requests,
@@ -97,7 +102,11 @@ impl Default for Metrics {
                 "problems_by_kind",
                 "The same problems, by what they are about",
             ),
-            coordinators: register(&mut registry, "coordinators", "Coordinators by whether they answer"),
+            coordinators: register(
+                &mut registry,
+                "coordinators",
+                "Coordinators by whether they answer",
+            ),
             hosts: register(&mut registry, "hosts", "Hosts by state"),
             nodes: register(&mut registry, "nodes", "Nodes of all pools by state"),
             loads: register(
@@ -113,7 +122,8 @@ impl Default for Metrics {
             behind: register(
                 &mut registry,
                 "log_entries_behind",
-                "Log entries that the coordinator lacks which is furthest behind; the leader alone knows",
+                "Log entries that the coordinator lacks which is furthest behind; the leader \
+                 alone knows",
             ),
             registry,
         }
@@ -127,7 +137,8 @@ fn register<M: Metric + Default + Clone>(registry: &mut Registry, name: &str, he
 }
 
 impl Metrics {
-    /// Records an answered Batch request. `operation` comes from the operation table, which keeps label cardinality low.
+    /// Records an answered Batch request. `operation` comes from the operation table, which keeps
+    /// label cardinality low.
     pub fn answered(&self, operation: &'static str, status: u16, took: Duration) {
         self.requests.get_or_create(&RequestLabels { operation, status }).inc();
         self.seconds.observe(took.as_secs_f64());
@@ -170,7 +181,9 @@ impl Metrics {
                 ("disk", load.disk.percent()),
             ];
             for (resource, percent) in parts {
-                self.loads.get_or_create(&LoadLabels { host, resource }).set(f64::from(percent) / 100.0);
+                self.loads
+                    .get_or_create(&LoadLabels { host, resource })
+                    .set(f64::from(percent) / 100.0);
             }
         }
     }
@@ -184,7 +197,8 @@ impl Metrics {
         }
 
         let last = sources.replica.status().last_log.unwrap_or_default();
-        let matched = sources.replica.members().into_values().filter_map(|member| member.matched).min();
+        let matched =
+            sources.replica.members().into_values().filter_map(|member| member.matched).min();
         self.behind.set(gauge_value(matched.map_or(0, |matched| last.saturating_sub(matched))));
 
         if let Some(free) = sources.replica.disk_free() {
@@ -242,12 +256,15 @@ fn nodes_by_state(cluster: &Cluster) -> BTreeMap<&'static str, i64> {
 mod tests {
     use super::*;
 
-    /// `docs/monitoring.md` explains every metric, and the dashboard and the alerts query only metrics that exist.
+    /// `docs/monitoring.md` explains every metric, and the dashboard and the alerts query only
+    /// metrics that exist.
     #[test]
     fn the_manual_the_dashboard_and_the_alerts_know_the_metrics() {
         const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
-        const ASKING: [&str; 2] =
-            [include_str!("../../../../deploy/grafana.json"), include_str!("../../../../deploy/alerts.yml")];
+        const ASKING: [&str; 2] = [
+            include_str!("../../../../deploy/grafana.json"),
+            include_str!("../../../../deploy/alerts.yml"),
+        ];
         let metrics = Metrics::default();
         metrics.answered("Job_List", 200, Duration::ZERO);
         metrics.proposed(true);
@@ -261,21 +278,30 @@ mod tests {
         let mut text = String::new();
         text::encode(&mut text, &metrics.registry).unwrap();
         text += &lab::tests::sample();
-        let names: Vec<&str> =
-            text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
+        let names: Vec<&str> = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next())
+            .collect();
         // Queries name a counter with the suffix `_total`.
-        let counters = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+        let counters =
+            text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
         let counters: Vec<&str> = counters.collect();
-        let shown = |name: &str| format!("{name}{}", if counters.contains(&name) { "_total" } else { "" });
-        for name in names.iter().map(|name| shown(name)).chain(Kind::ALL.map(|kind| kind.label().to_owned()))
+        let shown =
+            |name: &str| format!("{name}{}", if counters.contains(&name) { "_total" } else { "" });
+        for name in names
+            .iter()
+            .map(|name| shown(name))
+            .chain(Kind::ALL.map(|kind| kind.label().to_owned()))
         {
             assert!(MANUAL.contains(&format!("`{name}`")), "{name}");
         }
-        let asked =
-            ASKING.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+        let asked = ASKING
+            .iter()
+            .flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
         for asked in asked.filter(|word| word.starts_with("lote_")) {
-            let base =
-                ["_total", "_bucket"].iter().fold(asked, |name, end| name.strip_suffix(end).unwrap_or(name));
+            let base = ["_total", "_bucket"]
+                .iter()
+                .fold(asked, |name, end| name.strip_suffix(end).unwrap_or(name));
             assert!(names.contains(&base), "{asked}");
         }
     }

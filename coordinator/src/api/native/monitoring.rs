@@ -1,4 +1,5 @@
-//! `/healthz`, `/readyz` and `/metrics`. These three need no signature, and reveal no job or file names.
+//! `/healthz`, `/readyz` and `/metrics`. These three need no signature, and reveal no job or file
+//! names.
 
 use super::metrics::Metrics;
 use super::{health, status};
@@ -34,15 +35,18 @@ async fn healthz() -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain").body("ok\n")
 }
 
-/// Readiness check: whether this coordinator can serve reads and writes. That requires disk space, a clock accurate enough to accept
-/// clients, a leader confirmed by a quorum that can write, and catching up with the leader's commit index quickly. Problems that affect
-/// only other coordinators do not count; otherwise a load balancer would take all coordinators out of service together.
+/// Readiness check: whether this coordinator can serve reads and writes. That requires disk space,
+/// a clock accurate enough to accept clients, a leader confirmed by a quorum that can write, and
+/// catching up with the leader's commit index quickly. Problems that affect only other coordinators
+/// do not count; otherwise a load balancer would take all coordinators out of service together.
 async fn readyz(
     monitoring: web::Data<Monitoring>,
     watch: Option<web::Data<status::StatusSources>>,
 ) -> HttpResponse {
     if let Some(why) = watch.and_then(|watch| health::obstacle(&watch)) {
-        return HttpResponse::ServiceUnavailable().content_type("text/plain").body(format!("{why}\n"));
+        return HttpResponse::ServiceUnavailable()
+            .content_type("text/plain")
+            .body(format!("{why}\n"));
     }
 
     let Leadership { term, leader, is_ours } = monitoring.leadership.borrow().clone();
@@ -76,8 +80,8 @@ async fn metrics(
     }
     match monitoring.metrics.text(&monitoring.engine).await {
         Ok(text) => HttpResponse::Ok().content_type(TYPE).body(text),
-        Err(error) => {
-            HttpResponse::InternalServerError().content_type("text/plain").body(format!("{error}\n"))
-        }
+        Err(error) => HttpResponse::InternalServerError()
+            .content_type("text/plain")
+            .body(format!("{error}\n")),
     }
 }

@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/needs`: changes the time limit, cores, memory and GPUs of a job's tasks. `lote job set`, `scontrol update`, retries and
-//! the console share these rules.
+//! `/lote/jobs/{job}/needs`: changes the time limit, cores, memory and GPUs of a job's tasks.
+//! `lote job set`, `scontrol update`, retries and the console share these rules.
 
 use super::pool_rules::needs_an_operator;
 use super::{refuse, start, submission};
@@ -23,7 +23,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-/// One request changes the time limit of at most this many tasks, because each task takes a command.
+/// One request changes the time limit of at most this many tasks, because each task takes a
+/// command.
 const TASKS_MAX: usize = 100_000;
 const TASKS_AT_ONCE: usize = 256;
 /// How long nodes may take to give back the tasks that they have not started.
@@ -46,7 +47,9 @@ async fn post(
     let work = async move { change(&api, &caller, &job, &wanted).await };
     // Spawn the work, so that it continues if the connection closes.
     match actix_web::rt::spawn(audit::on_behalf(agent, work)).await {
-        Ok(changed) => changed.map_or_else(|error| refuse(&error), |answer| HttpResponse::Ok().json(answer)),
+        Ok(changed) => {
+            changed.map_or_else(|error| refuse(&error), |answer| HttpResponse::Ok().json(answer))
+        }
         Err(_) => refuse(&Code::InternalError.into()),
     }
 }
@@ -86,8 +89,11 @@ pub(crate) fn time_limit(needs: &TaskNeeds) -> Option<Span> {
 /// Expresses new resources as changes of Slurm's options, which have to agree with them.
 pub(crate) fn labels(needs: &TaskNeeds, spec: &JobSpec) -> Vec<Label> {
     let has_one_rank = |order: &Order| order.cpus_per_task == Some(order.cpus / order.nodes.max(1));
-    let cores =
-        if spec.slurm.as_deref().is_some_and(has_one_rank) { Label::CpusPerTask } else { Label::CpusPerNode };
+    let cores = if spec.slurm.as_deref().is_some_and(has_one_rank) {
+        Label::CpusPerTask
+    } else {
+        Label::CpusPerNode
+    };
     let labels = [
         needs.cores.map(cores),
         needs.memory_mib.map(Label::MemoryPerNode),
@@ -97,12 +103,17 @@ pub(crate) fn labels(needs: &TaskNeeds, spec: &JobSpec) -> Vec<Label> {
 }
 
 /// The runs of a job that have not ended; there is at least one.
-pub(super) fn open_runs(cluster: &Cluster, account: AccountId, job: &str) -> Result<Vec<JobRecord>, Error> {
+pub(super) fn open_runs(
+    cluster: &Cluster,
+    account: AccountId,
+    job: &str,
+) -> Result<Vec<JobRecord>, Error> {
     let runs = cluster.runs(lookup::job_key(cluster, account, job)?);
     let open: Vec<JobRecord> = runs.filter(|run| run.takes_tasks().is_ok()).cloned().collect();
     if open.is_empty() {
         return Err(refusal(format!(
-            "The job `{job}` has ended; `lote job retry {job}` takes --time-limit, --cores, --memory and --gpus."
+            "The job `{job}` has ended; `lote job retry {job}` takes --time-limit, --cores, \
+             --memory and --gpus."
         )));
     }
     Ok(open)
@@ -125,8 +136,9 @@ pub(crate) fn size_patch(
     }
 
     // The pool's default memory follows the cores, as it would in a new job.
-    let per_core =
-        cluster.pool_by_id(account, &spec.pool).and_then(|pool| pool.spec.rules.memory_per_core_mib);
+    let per_core = cluster
+        .pool_by_id(account, &spec.pool)
+        .and_then(|pool| pool.spec.rules.memory_per_core_mib);
     let default_memory = |cores: u32| per_core.map(|mib| mib.saturating_mul(cores.max(1).into()));
     if order.mem_per_node_mib.or(order.mem_per_cpu_mib).is_none()
         && default_memory(old_demand.resources.cores) == Some(old_demand.resources.memory_mib)
@@ -153,7 +165,8 @@ pub fn has_started(run: &JobRecord) -> bool {
     run.counts.running + run.counts.completed() > 0
 }
 
-/// Changes the size of a job's open runs. Returns the warnings that a new job of that size would get.
+/// Changes the size of a job's open runs. Returns the warnings that a new job of that size would
+/// get.
 pub(super) async fn resize(
     api: &BatchApi,
     account: AccountId,
@@ -163,11 +176,14 @@ pub(super) async fn resize(
     let patches = api.engine.read(|cluster| {
         let mut patches = Vec::new();
         for run in open_runs(cluster, account, job)? {
-            let Some(patch) = size_patch(cluster, account, &run.spec, &labels(&run.spec))? else { continue };
+            let Some(patch) = size_patch(cluster, account, &run.spec, &labels(&run.spec))? else {
+                continue;
+            };
             if has_started(&run) {
                 return Err(refusal(format!(
-                    "Only a job that has not started can ask for other resources. After `lote cancel {job}`, \
-                     `lote job retry {job}` runs its remaining tasks with other --cores, --memory or --gpus."
+                    "Only a job that has not started can ask for other resources. After `lote \
+                     cancel {job}`, `lote job retry {job}` runs its remaining tasks with other \
+                     --cores, --memory or --gpus."
                 )));
             }
             patches.push((run, patch));
@@ -183,11 +199,13 @@ pub(super) async fn resize(
     Ok(warnings)
 }
 
-/// In a pool of slots, waiting tasks are sent to their nodes ahead of time. A short pause calls them back for the patch.
+/// In a pool of slots, waiting tasks are sent to their nodes ahead of time. A short pause calls
+/// them back for the patch.
 async fn patch_unstarted(api: &BatchApi, run: &JobRecord, patch: JobPatch) -> Result<(), Error> {
     let is_on_no_node =
         |cluster: &Cluster| cluster.tasks_on_nodes(run.key, TaskKey::default()).next().is_none();
-    let begin_at = |at| start::change(api, run.account, run.id.as_str(), StartChange::NotBefore(at));
+    let begin_at =
+        |at| start::change(api, run.account, run.id.as_str(), StartChange::NotBefore(at));
 
     let mut before_pause = None;
     if !api.engine.read(is_on_no_node) {
@@ -195,8 +213,11 @@ async fn patch_unstarted(api: &BatchApi, run: &JobRecord, patch: JobPatch) -> Re
         members::until(&api.engine, RECALL_WITHIN, is_on_no_node).await;
     }
 
-    let action =
-        Action::JobPatch { job: run.id.clone(), condition: Condition::default(), patch: Box::new(patch) };
+    let action = Action::JobPatch {
+        job: run.id.clone(),
+        condition: Condition::default(),
+        patch: Box::new(patch),
+    };
     let patched = api.engine.propose(run.account, action).await;
     if let Some(conditions) = before_pause {
         begin_at(conditions.not_before).await?;
@@ -235,7 +256,8 @@ async fn open_tasks(
     found
 }
 
-/// Refuses to move a job into a pool that would not have accepted its time limit, unless an operator asks.
+/// Refuses to move a job into a pool that would not have accepted its time limit, unless an
+/// operator asks.
 pub(crate) async fn check_move(
     engine: &Engine,
     who: &Who,
@@ -250,13 +272,17 @@ pub(crate) async fn check_move(
     });
     let Some((key, rules, max_s)) = found else { return Ok(()) };
 
-    let is_too_long = |task: &TaskRecord| rules.exceeded_by(task.constraints.max_wall_clock).is_some();
-    if may(who, Right::Operate, None, false) || open_tasks(engine, key, 1, is_too_long).await.is_empty() {
+    let is_too_long =
+        |task: &TaskRecord| rules.exceeded_by(task.constraints.max_wall_clock).is_some();
+    if may(who, Right::Operate, None, false)
+        || open_tasks(engine, key, 1, is_too_long).await.is_empty()
+    {
         return Ok(());
     }
     let max = duration(u64::from(max_s) * 1_000);
     Err(refusal(format!(
-        "Pool `{pool}` allows a time limit of at most {max}; lower the limit first, or ask an operator."
+        "Pool `{pool}` allows a time limit of at most {max}; lower the limit first, or ask an \
+         operator."
     )))
 }
 
@@ -291,16 +317,21 @@ impl NewTimeLimit {
         let is_meant = |task: &TaskRecord| wanted.tasks.is_none() || named.contains(&task.id);
         let tasks = open_tasks(engine, key, TASKS_MAX + 1, is_meant).await;
         if tasks.is_empty() {
-            return Err(refusal(format!("No task of `{job}` that could get the time limit waits or runs.")));
+            return Err(refusal(format!(
+                "No task of `{job}` that could get the time limit waits or runs."
+            )));
         }
         if tasks.len() > TASKS_MAX {
             return Err(refusal(format!(
-                "At most {TASKS_MAX} tasks can change; cancel `{job}`, and run `lote job retry {job} --time-limit TIME`."
+                "At most {TASKS_MAX} tasks can change; cancel `{job}`, and run `lote job retry \
+                 {job} --time-limit TIME`."
             )));
         }
 
-        let is_operator = engine.read(|cluster| may(&caller.who(cluster), Right::Operate, None, false));
-        let change = NewTimeLimit { limit, tasks, is_operator, may_end_tasks: wanted.may_end_tasks };
+        let is_operator =
+            engine.read(|cluster| may(&caller.who(cluster), Right::Operate, None, false));
+        let change =
+            NewTimeLimit { limit, tasks, is_operator, may_end_tasks: wanted.may_end_tasks };
         for some in change.tasks.chunks(TASKS_AT_ONCE) {
             engine.read(|cluster| change.actions(cluster, some))?;
             tokio::task::yield_now().await;
@@ -312,7 +343,9 @@ impl NewTimeLimit {
         for some in self.tasks.chunks(TASKS_AT_ONCE) {
             // This checks the tasks again: some may have started in the meantime.
             let actions = engine.read(|cluster| self.actions(cluster, some))?;
-            for reply in join_all(actions.into_iter().map(|action| engine.propose(account, action))).await {
+            for reply in
+                join_all(actions.into_iter().map(|action| engine.propose(account, action))).await
+            {
                 if let Err(refusal) = reply?
                     && refusal.code != RefusalCode::TaskCompleted
                 {
@@ -339,7 +372,8 @@ impl NewTimeLimit {
             if !self.may_end_tasks && self.limit.as_limit_ms().is_some_and(|ms| ms <= run_ms) {
                 let ran = duration(run_ms);
                 return Err(refusal(format!(
-                    "Task `{}` has run for {ran}, so this limit has already passed; `lote cancel` ends a job.",
+                    "Task `{}` has run for {ran}, so this limit has already passed; `lote cancel` \
+                     ends a job.",
                     task.id
                 )));
             }

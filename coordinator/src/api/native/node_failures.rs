@@ -1,4 +1,5 @@
-//! Explains failures that keep nodes from running tasks: gives the reason, or the command that shows it.
+//! Explains failures that keep nodes from running tasks: gives the reason, or the command that
+//! shows it.
 
 use crate::api::batch::Caller;
 use crate::state::{Cluster, JobRecord, NodeRecord};
@@ -10,7 +11,8 @@ pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> 
     let info = node.start_task.as_ref().filter(|_| node.state == NodeState::StartTaskFailed);
     if let Some(failure) = info.and_then(|info| info.failure.as_ref()) {
         let exit_code = info.and_then(|info| info.exit_code);
-        let end = end(exit_code, failure, &format!("{pool} {}", node.id), caller.may_read_pools(cluster));
+        let end =
+            end(exit_code, failure, &format!("{pool} {}", node.id), caller.may_read_pools(cluster));
         return Some(format!("its start task failed: {end}"));
     }
     let failed = [NodeState::StartTaskFailed, NodeState::Unusable].contains(&node.state);
@@ -20,17 +22,31 @@ pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> 
 /// The first node failure in a job's pool.
 pub(crate) fn in_pool_of(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<String> {
     let pool = cluster.pool_by_id(job.account, &job.spec.pool)?;
-    let of_node = |node: &NodeRecord| Some(format!("node {}: {}", node.id, of_node(cluster, caller, node)?));
+    let of_node =
+        |node: &NodeRecord| Some(format!("node {}: {}", node.id, of_node(cluster, caller, node)?));
     cluster.nodes_of(pool.key, None).find_map(of_node)
 }
 
 /// Describes how a job's preparation task failed, on the first node where it failed.
-pub(crate) fn of_preparation(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> Option<String> {
+pub(crate) fn of_preparation(
+    cluster: &Cluster,
+    caller: &Caller,
+    job: &JobRecord,
+) -> Option<String> {
     let task = &job.spec.preparation.as_deref()?.spec.id;
     cluster.prepared_nodes(job.key, None).find_map(|(chore, _)| {
-        let file = format!("{} {} {}/stderr.txt", chore.pool, chore.node_id, task_directory(&job.id, task));
-        let end =
-            end(chore.exit_code, chore.failure.as_deref()?, &file, caller.may_read(cluster, job.id.as_str()));
+        let file = format!(
+            "{} {} {}/stderr.txt",
+            chore.pool,
+            chore.node_id,
+            task_directory(&job.id, task)
+        );
+        let end = end(
+            chore.exit_code,
+            chore.failure.as_deref()?,
+            &file,
+            caller.may_read(cluster, job.id.as_str()),
+        );
         Some(format!("node {}: {end}", chore.node_id))
     })
 }
@@ -38,7 +54,8 @@ pub(crate) fn of_preparation(cluster: &Cluster, caller: &Caller, job: &JobRecord
 /// Describes how a command failed. `file` locates its stderr, as arguments for `lote node cat`.
 fn end(exit_code: Option<i32>, failure: &FailureInfo, file: &str, may_read: bool) -> String {
     match exit_code {
-        // Show only the failure code: the message and the path can reveal programs, files and containers.
+        // Show only the failure code: the message and the path can reveal programs, files and
+        // containers.
         _ if !may_read => failure.code.to_string(),
         Some(code) => format!("exit code {code}; `lote node cat {file}` shows what it wrote"),
         None => format!("{}: {}", failure.code, failure.message),

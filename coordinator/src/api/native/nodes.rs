@@ -1,5 +1,5 @@
-//! `/lote/nodes/…`: operators' actions on single nodes. Signed like a Batch request. They work like the node operations of the Batch
-//! interface, except that reimaging need not be enabled first.
+//! `/lote/nodes/…`: operators' actions on single nodes. Signed like a Batch request. They work like
+//! the node operations of the Batch interface, except that reimaging need not be enabled first.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -67,7 +67,11 @@ struct Allowance {
     is_allowed: bool,
 }
 
-async fn propose(account: AccountId, api: &BatchApi, action: Result<Action, Error>) -> HttpResponse {
+async fn propose(
+    account: AccountId,
+    api: &BatchApi,
+    action: Result<Action, Error>,
+) -> HttpResponse {
     let action = match action {
         Ok(action) => action,
         Err(error) => return refuse(&error),

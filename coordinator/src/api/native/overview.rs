@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/overview`: a job's name, command, machines and run time, for the queue, `lote job show` and the console.
+//! `/lote/jobs/{job}/overview`: a job's name, command, machines and run time, for the queue,
+//! `lote job show` and the console.
 
 use super::{inspect, queue, refuse};
 use crate::api::batch::errors::{Code, Error};
@@ -17,7 +18,8 @@ use std::collections::BTreeSet;
 
 /// Maximum length of a command, in characters.
 const COMMAND_MAX: usize = 2_000;
-/// A run's start is taken from this many of its first tasks, so that a large job costs no more than a small one.
+/// A run's start is taken from this many of its first tasks, so that a large job costs no more than
+/// a small one.
 const FIRST_TASKS: usize = 16;
 /// Maximum number of tasks on nodes, or of failed tasks, that are examined.
 const EXAMINED_MAX: usize = 1_000;
@@ -64,14 +66,17 @@ pub fn of_job(engine: &Engine, caller: &Caller, key: JobKey) -> Result<JobOvervi
 /// The job's name or id; `None` for an id such as `job-9fe937c9`, which tells a person nothing.
 pub fn name<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> Option<&'a str> {
     let name = queue::name_for(cluster, caller, job);
-    let is_random = |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let is_random =
+        |digits: &str| digits.len() == 8 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if name.strip_prefix("job-").is_some_and(is_random) { None } else { Some(name) }
 }
 
 fn command(spec: &TaskSpec) -> String {
     let order = spec.process.as_ref().and_then(|process| process.slurm.as_ref());
-    let whole =
-        order.map(|order| &order.command).filter(|text| !text.is_empty()).unwrap_or(&spec.command_line);
+    let whole = order
+        .map(|order| &order.command)
+        .filter(|text| !text.is_empty())
+        .unwrap_or(&spec.command_line);
     match whole.char_indices().nth(COMMAND_MAX) {
         Some((end, _)) => format!("{}…", &whole[..end]),
         None => whole.clone(),
@@ -89,8 +94,10 @@ fn public_facts(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOvervi
 
     match only_task(cluster, job) {
         None => {
-            overview.run_ms =
-                cluster.runs(job.key).filter_map(|run| run_ms(cluster, run, now)).reduce(u64::saturating_add)
+            overview.run_ms = cluster
+                .runs(job.key)
+                .filter_map(|run| run_ms(cluster, run, now))
+                .reduce(u64::saturating_add)
         }
         Some(task) if task.state() == TaskState::Completed => {
             overview.run_ms = task.ended.zip(task.started).map(|(end, start)| end.since_ms(start));
@@ -98,8 +105,10 @@ fn public_facts(cluster: &Cluster, job: &JobRecord, now: Timestamp) -> JobOvervi
         }
         Some(task) => {
             overview.run_ms = task.running_since().map(|start| now.since_ms(start));
-            overview.time_left_ms =
-                overview.time_limit_ms.zip(overview.run_ms).map(|(limit, used)| limit.saturating_sub(used));
+            overview.time_left_ms = overview
+                .time_limit_ms
+                .zip(overview.run_ms)
+                .map(|(limit, used)| limit.saturating_sub(used));
         }
     }
     overview
@@ -114,11 +123,13 @@ pub fn only_task<'a>(cluster: &'a Cluster, job: &JobRecord) -> Option<&'a TaskRe
     cluster.latest_tasks(job.key, None).next()
 }
 
-/// The time limit of a job's tasks. An open task is asked first, because a change of the limit leaves out the ended ones.
+/// The time limit of a job's tasks. An open task is asked first, because a change of the limit
+/// leaves out the ended ones.
 pub(super) fn time_limit_ms(cluster: &Cluster, job: &JobRecord) -> Option<u64> {
     let run = cluster.current_run(job).key;
-    let mut open =
-        cluster.tasks_on_nodes(run, TaskKey::default()).chain(cluster.tasks_ready(run, Default::default()));
+    let mut open = cluster
+        .tasks_on_nodes(run, TaskKey::default())
+        .chain(cluster.tasks_ready(run, Default::default()));
     let task = open.next().or_else(|| cluster.task(cluster.first_task(run)?))?;
     task.constraints.max_wall_clock.as_limit_ms()
 }

@@ -1,5 +1,5 @@
-//! `/lote/partitions`: the pools of an account with their machines and the machines' load, for the Slurm commands. Signed like a
-//! Batch request.
+//! `/lote/partitions`: the pools of an account with their machines and the machines' load, for the
+//! Slurm commands. Signed like a Batch request.
 
 use super::status::{host_state, machine_cores};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
@@ -22,15 +22,17 @@ pub fn service(config: &mut web::ServiceConfig) {
 }
 
 async fn partitions(Caller { account, .. }: Caller, api: web::Data<BatchApi>) -> HttpResponse {
-    let pools =
-        api.engine.read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect::<Vec<_>>());
+    let pools = api
+        .engine
+        .read(|cluster| cluster.pools(account, None).map(|pool| pool.key).collect::<Vec<_>>());
     let mut shown = Vec::new();
     for pool in pools {
         shown.extend(of_pool(&api.engine, pool).await);
     }
     let each = api.engine.read(|cluster| {
-        let each =
-            |name: &str| cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| u64::from(each));
+        let each = |name: &str| {
+            cluster.shares().find(|(known, _)| *known == name).map(|(_, each)| u64::from(each))
+        };
         PersonLimits {
             cores: each(CORES),
             gpus: each(GPUS),
@@ -73,7 +75,9 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
             pool: pool.id.to_string(),
             state: pool.state.into(),
             slots_per_node: pool.spec.task_slots_per_node.into(),
-            is_default: cluster.default_pool(pool.account).is_some_and(|default| default.key == pool.key),
+            is_default: cluster
+                .default_pool(pool.account)
+                .is_some_and(|default| default.key == pool.key),
             default_time_s: pool.spec.rules.default_time_s.map(u64::from),
             max_time_s: pool.spec.rules.max_time_s.map(u64::from),
             of_machines: pool.spec.follows_machines,
@@ -87,7 +91,8 @@ async fn of_pool(engine: &Engine, pool: PoolKey) -> Option<Partition> {
         };
         Some((shown, totals))
     })?;
-    // A pool may have thousands of hosts, so read them in batches and release the lock between batches.
+    // A pool may have thousands of hosts, so read them in batches and release the lock between
+    // batches.
     let mut left = totals.into_iter();
     let mut hosts = Vec::new();
     let some = |cluster: &Cluster, turn: &mut Turn| {

@@ -1,8 +1,9 @@
-//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker attests (`lote_shared::voucher`). Signed
-//! like a Batch request.
+//! `/lote/jobs/{job}/vouched`: adds tasks that run as the submitting user, whose identity a worker
+//! attests (`lote_shared::voucher`). Signed like a Batch request.
 //!
-//! The request alone defines these tasks and includes the hashes of their files. A caller with an account key may not use application
-//! packages: other holders of the key could change the packages, and the changed code would still run as the submitting user.
+//! The request alone defines these tasks and includes the hashes of their files. A caller with an
+//! account key may not use application packages: other holders of the key could change the
+//! packages, and the changed code would still run as the submitting user.
 
 use super::arrays::Array;
 use super::refuse;
@@ -38,8 +39,8 @@ struct TasksQuery {
     tasks: String,
 }
 
-/// Returns the user id of each given task that runs as its submitting user. The Azure Batch API shows only user names, and a pool's
-/// user account may have any name.
+/// Returns the user id of each given task that runs as its submitting user. The Azure Batch API
+/// shows only user names, and a pool's user account may have any name.
 async fn whose(
     Caller { account, .. }: Caller,
     job: web::Path<String>,
@@ -72,7 +73,8 @@ async fn whose(
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct VouchedRequest {
-    /// The text for which the worker attests the sender: the job's id, a newline, and the body of an `addtaskcollection` or array request.
+    /// The text for which the worker attests the sender: the job's id, a newline, and the body of
+    /// an `addtaskcollection` or array request.
     pub request: String,
     voucher: Voucher,
 }
@@ -82,19 +84,24 @@ fn refused(why: String) -> Error {
 }
 
 impl VouchedRequest {
-    /// Reads a request that may come with a voucher (a worker's signed statement of who sent it), and returns the user whom the voucher
-    /// names.
+    /// Reads a request that may come with a voucher (a worker's signed statement of who sent it),
+    /// and returns the user whom the voucher names.
     pub fn open<T: DeserializeOwned>(
         body: Value,
         api: &BatchApi,
         caller: &Caller,
     ) -> Result<(T, Option<Person>), Error> {
-        // Every request is read from a `Value`, so that its large deserializer is compiled only once.
+        // Every request is read from a `Value`, so that its large deserializer is compiled only
+        // once.
         let (request, person) = VouchedRequest::verify(body, api, caller)?;
         Ok((T::deserialize(request).map_err(|error| invalid(error.to_string()))?, person))
     }
 
-    fn verify(body: Value, api: &BatchApi, caller: &Caller) -> Result<(Value, Option<Person>), Error> {
+    fn verify(
+        body: Value,
+        api: &BatchApi,
+        caller: &Caller,
+    ) -> Result<(Value, Option<Person>), Error> {
         let invalid = |error: serde_json::Error| invalid(error.to_string());
         if body.get("voucher").is_none() {
             return Ok((body, None));
@@ -105,15 +112,18 @@ impl VouchedRequest {
         Ok((serde_json::from_str(&vouched.request).map_err(invalid)?, Some(person)))
     }
 
-    /// Verifies that a worker of this cluster signed the statement of who sent the request, and returns that user. A caller who is a named
-    /// user must be the same user.
+    /// Verifies that a worker of this cluster signed the statement of who sent the request, and
+    /// returns that user. A caller who is a named user must be the same user.
     pub fn person(&self, api: &BatchApi, who: &Who) -> Result<&Person, Error> {
         let VouchedRequest { request, voucher } = self;
         voucher
             .check(clock::wall(), request.as_bytes(), api.is_alone)
             .map_err(|why| refused(format!("The voucher: {why}.")))?;
         let (role, may_vouch) = api.engine.read(|cluster| {
-            (cluster.member(&voucher.peer).map(|member| member.role), cluster.may_vouch(&voucher.peer))
+            (
+                cluster.member(&voucher.peer).map(|member| member.role),
+                cluster.may_vouch(&voucher.peer),
+            )
         });
         if role != Some(MemberRole::Worker) {
             return Err(refused("The voucher is of no worker of this cluster.".to_owned()));
@@ -123,13 +133,14 @@ impl VouchedRequest {
             return Err(refused(why.to_owned()));
         }
         let person = &voucher.person;
-        let (owner, is_removed) = api
-            .engine
-            .read(|cluster| (cluster.as_owner(&person.name, person.user), cluster.is_removed(&person.name)));
+        let (owner, is_removed) = api.engine.read(|cluster| {
+            (cluster.as_owner(&person.name, person.user), cluster.is_removed(&person.name))
+        });
         match who {
             _ if is_removed => Err(refused(removed(&person.name))),
             Who::Person(caller) if *caller != owner => Err(refused(format!(
-                "The voucher is for `{owner}` with user id {}, and another user, `{caller}`, calls.",
+                "The voucher is for `{owner}` with user id {}, and another user, `{caller}`, \
+                 calls.",
                 person.user
             ))),
             _ => Ok(person),
@@ -143,24 +154,27 @@ fn invalid(why: impl Into<String>) -> Error {
 
 /// Makes a task run as the operating-system user `person`.
 pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<(), Error> {
-    // A task token is allowed: it covers only the task's job, which belongs to this user. Files are allowed: the command in the attested
-    // request checks them against their hashes.
+    // A task token is allowed: it covers only the task's job, which belongs to this user. Files are
+    // allowed: the command in the attested request checks them against their hashes.
     let spec = &add.spec;
     if spec.container.is_some() {
         return Err(invalid(
-            "A task in a container runs as the user of its image, not as a person; add it without a voucher.",
+            "A task in a container runs as the user of its image, not as a person; add it without \
+             a voucher.",
         ));
     }
     if !spec.packages.is_empty() && who.person().is_none() {
         return Err(invalid(
-            "With a key, a task that runs as a person has no packages: every holder of the key could change them.",
+            "With a key, a task that runs as a person has no packages: every holder of the key \
+             could change them.",
         ));
     }
     add.spec.user_identity = UserIdentity::Person(Box::new(person.clone()));
     Ok(())
 }
 
-/// Checks that the caller may add tasks to the job `id`. `person` is the user as whom the tasks run, if any.
+/// Checks that the caller may add tasks to the job `id`. `person` is the user as whom the tasks
+/// run, if any.
 pub(super) async fn may_add(
     api: &BatchApi,
     caller: (&Who, AccountId),
@@ -171,7 +185,8 @@ pub(super) async fn may_add(
     check_same_person(api, &subject, person)
 }
 
-/// Refuses tasks that would run as `person` in another user's job, from which they would take variables and names.
+/// Refuses tasks that would run as `person` in another user's job, from which they would take
+/// variables and names.
 pub(super) fn check_same_person(
     api: &BatchApi,
     job: &AccessProperties,
@@ -200,7 +215,9 @@ async fn propose(
     may_add(api, (who, account), id, Some(person)).await?;
     let version = api.engine.version();
     if version < ClusterVersion::V9 {
-        let why = format!("Tasks that run as people need cluster version 9; the cluster is at {version}.");
+        let why = format!(
+            "Tasks that run as people need cluster version 9; the cluster is at {version}."
+        );
         return Err(Error::new(Code::NotImplemented).because(why));
     }
     let (job, body) = vouched
@@ -223,8 +240,9 @@ async fn propose(
     }
     match api.engine.propose(account, Action::TasksAdd { job, tasks }).await?? {
         Outcome::TasksAdded(results) => {
-            let refused =
-                results.into_iter().filter_map(|(id, result)| Some((id, Error::from(result.err()?))));
+            let refused = results
+                .into_iter()
+                .filter_map(|(id, result)| Some((id, Error::from(result.err()?))));
             let refused = refused.filter(|(_, error)| error.code != Code::TaskExists);
             match refused.into_iter().next() {
                 Some((id, error)) => Err(error.with("TaskId", id.as_str())),

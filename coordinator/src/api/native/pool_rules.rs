@@ -1,4 +1,5 @@
-//! `/lote/pools`: the scheduling rules of pools (`lote pool set`), and the check of time limits against them. Signed like a Batch request.
+//! `/lote/pools`: the scheduling rules of pools (`lote pool set`), and the check of time limits
+//! against them. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -54,7 +55,10 @@ async fn set(
             .propose(account, Action::PoolRulesSet { pool: id.clone(), patch: Box::new(patch) })
             .await??;
         let found = api.engine.read(|cluster| {
-            Some(view(cluster.pool_by_id(account, &id)?, cluster.default_pool(account).map(|pool| pool.key)))
+            Some(view(
+                cluster.pool_by_id(account, &id)?,
+                cluster.default_pool(account).map(|pool| pool.key),
+            ))
         });
         found.ok_or_else(missing)
     };
@@ -72,16 +76,22 @@ async fn set_may_idle(
         for run in api.engine.read(|cluster| super::needs::open_runs(cluster, account, &job))? {
             let patch = Box::new(JobPatch { may_idle: Some(may_idle), ..JobPatch::default() });
             api.engine
-                .propose(account, Action::JobPatch { job: run.id, condition: Condition::default(), patch })
+                .propose(
+                    account,
+                    Action::JobPatch { job: run.id, condition: Condition::default(), patch },
+                )
                 .await??;
         }
         Ok(())
     };
-    changed.await.map_or_else(|error: Error| refuse(&error), |()| HttpResponse::NoContent().finish())
+    changed
+        .await
+        .map_or_else(|error: Error| refuse(&error), |()| HttpResponse::NoContent().finish())
 }
 
-/// Says why only an operator may give a task the time limit `limit`: the limit would exceed the pool's maximum, or the task would then
-/// delay a reservation or a drain. `None` if everyone may. `forecast` keeps the plan between calls.
+/// Says why only an operator may give a task the time limit `limit`: the limit would exceed the
+/// pool's maximum, or the task would then delay a reservation or a drain. `None` if everyone may.
+/// `forecast` keeps the plan between calls.
 pub fn needs_an_operator(
     cluster: &Cluster,
     task: &TaskRecord,
@@ -93,7 +103,11 @@ pub fn needs_an_operator(
     let job = cluster.job(task.job).filter(|_| new_ms > old_ms)?;
     let rules = &cluster.pool_by_id(job.account, &job.spec.pool)?.spec.rules;
     if let Some(max_ms) = rules.exceeded_by(limit) {
-        return Some(format!("pool `{}` allows a time limit of at most {}", job.spec.pool, duration(max_ms)));
+        return Some(format!(
+            "pool `{}` allows a time limit of at most {}",
+            job.spec.pool,
+            duration(max_ms)
+        ));
     }
 
     // A task that is on no machine delays nothing.
@@ -102,11 +116,14 @@ pub fn needs_an_operator(
     let end = task.running_since().unwrap_or(now).plus_ms(new_ms);
     let forecast = forecast.get_or_init(|| Forecast::of(cluster, now));
     let reserved = forecast.reservations().iter().filter(|reservation| reservation.job != job.key);
-    let reserved = reserved
-        .flat_map(|reservation| reservation.hosts.iter().map(|host| (*host, reservation.needed_from)));
-    let drained = cluster.hosts().filter_map(|host| Some((host.key, cluster.planned_drain(host.key)?.at)));
+    let reserved = reserved.flat_map(|reservation| {
+        reservation.hosts.iter().map(|host| (*host, reservation.needed_from))
+    });
+    let drained =
+        cluster.hosts().filter_map(|host| Some((host.key, cluster.planned_drain(host.key)?.at)));
     let mut kept = reserved.chain(drained).filter(|(_, from)| end > *from);
-    let (host, from) =
-        kept.find(|(host, _)| cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key))?;
+    let (host, from) = kept.find(|(host, _)| {
+        cluster.claims_on_machine(*host).any(|(holder, _)| holder.key == task.key)
+    })?;
     Some(format!("its machine `{}` is needed from {from} on", cluster.host(host)?.name))
 }

@@ -1,7 +1,8 @@
-//! `/lote/queue/jobs`: the jobs that a filter selects, with their tasks, in pages. `/lote/queue/cancel` ends such jobs. The types are in
-//! `lote_api`.
+//! `/lote/queue/jobs`: the jobs that a filter selects, with their tasks, in pages.
+//! `/lote/queue/cancel` ends such jobs. The types are in `lote_api`.
 //!
-//! Waiting tasks of an array are returned as ranges of numbers, so that the response for a large array is short.
+//! Waiting tasks of an array are returned as ranges of numbers, so that the response for a large
+//! array is short.
 
 mod cancel;
 mod search;
@@ -21,7 +22,8 @@ use actix_web::{HttpResponse, web};
 use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
 use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
 use lote_shared::model::{
-    AccountId, Attempt, ENDING_SIGNAL, FailureInfo, JobKey, Others, TaskId, TaskKey, TaskState, Usage,
+    AccountId, Attempt, ENDING_SIGNAL, FailureInfo, JobKey, Others, TaskId, TaskKey, TaskState,
+    Usage,
 };
 use lote_shared::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
@@ -35,7 +37,8 @@ const JOBS_MAX: usize = 1_000;
 const ROWS_MAX: usize = 10_000;
 /// The lower row limit that applies when each task's usage is read from disk.
 const USAGE_ROWS_MAX: usize = 2_000;
-/// Maximum number of steps of one job on a page. The caller reads any further steps from their machines.
+/// Maximum number of steps of one job on a page. The caller reads any further steps from their
+/// machines.
 const STEP_ROWS_MAX: usize = 50_000;
 
 /// Registers the routes; call this before any catch-all service is registered.
@@ -51,12 +54,21 @@ struct Parameters {
     query: Option<String>,
 }
 
-async fn jobs(caller: Caller, parameters: web::Query<Parameters>, api: web::Data<BatchApi>) -> HttpResponse {
+async fn jobs(
+    caller: Caller,
+    parameters: web::Query<Parameters>,
+    api: web::Data<BatchApi>,
+) -> HttpResponse {
     let text = parameters.query.as_deref().unwrap_or("{}");
     let query: JobQuery = match serde_json::from_str(text) {
         Ok(query) => query,
         Err(error) => {
-            return refuse(&Error::query(Code::InvalidQueryParameterValue, "query", text, error.to_string()));
+            return refuse(&Error::query(
+                Code::InvalidQueryParameterValue,
+                "query",
+                text,
+                error.to_string(),
+            ));
         }
     };
     // Catch up with the leader, so that the response includes a job that was just submitted.
@@ -71,7 +83,8 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
     let after = query.after.as_ref();
     let (found, has_more) = search::find(engine, caller, &query.filter, after, JOBS_MAX).await;
     let unfinished = after.filter(|after| after.task.is_some()).cloned();
-    let mut page = JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
+    let mut page =
+        JobPage { next: found.last().filter(|_| has_more).cloned(), ..JobPage::default() };
     let mut room = if query.tasks == TaskDetail::Usage { USAGE_ROWS_MAX } else { ROWS_MAX };
     let mut places = unfinished.into_iter().chain(found).peekable();
     let forecast = OnceLock::new();
@@ -99,7 +112,8 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
         page.continues |= place.task.is_some();
         let mut seen = place.task.as_deref().and_then(|id| TaskId::new(id).ok());
         if query.tasks != TaskDetail::Counts {
-            seen = add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
+            seen =
+                add_tasks(engine, (caller.account, key), &mut job, query.tasks, (seen, room)).await;
         }
         if !may_read {
             for task in &mut job.tasks {
@@ -107,7 +121,8 @@ pub(crate) async fn page(engine: &Engine, caller: &Caller, query: &JobQuery) -> 
                 task.results = None;
             }
         }
-        room = room.saturating_sub(job.tasks.iter().map(rows_of).sum::<usize>() + job.waiting.len());
+        room =
+            room.saturating_sub(job.tasks.iter().map(rows_of).sum::<usize>() + job.waiting.len());
         page.jobs.push(job);
         if seen.is_some() || (room == 0 && places.peek().is_some()) {
             page.next = Some(Cursor {
@@ -171,8 +186,8 @@ fn shown(cluster: &Cluster, caller: &Caller, job: &JobRecord) -> JobView {
     }
 }
 
-/// Returns the job name that the caller may see. A caller without read access gets the id instead, except for a Slurm job, whose id
-/// contains the name anyway.
+/// Returns the job name that the caller may see. A caller without read access gets the id instead,
+/// except for a Slurm job, whose id contains the name anyway.
 pub(super) fn name_for<'a>(cluster: &'a Cluster, caller: &Caller, job: &'a JobRecord) -> &'a str {
     let is_shown = job.spec.slurm_order().is_some() || caller.may_read(cluster, job.id.as_str());
     cluster.job_name(job.key).filter(|_| is_shown).unwrap_or(job.id.as_str())
@@ -182,7 +197,8 @@ fn number_of(task: &TaskRecord) -> Option<u32> {
     task.id.as_str().parse().ok()
 }
 
-/// Adds the tasks after `seen` to a view, in up to `room` rows and ranges. If more follow, returns the last task examined.
+/// Adds the tasks after `seen` to a view, in up to `room` rows and ranges. If more follow, returns
+/// the last task examined.
 async fn add_tasks(
     engine: &Engine,
     (account, job): (AccountId, JobKey),
@@ -206,8 +222,11 @@ async fn add_tasks(
             match (number_of(task), task.state()) {
                 (Some(number), TaskState::Active) if task.ending.is_none() => {
                     let is_usual = task.place == TaskPlace::Ready;
-                    let of_this =
-                        || cluster.explain_task(task.key).map_or(WaitCause::Resources, |why| word(&why));
+                    let of_this = || {
+                        cluster
+                            .explain_task(task.key)
+                            .map_or(WaitCause::Resources, |why| word(&why))
+                    };
                     waiting.add(
                         number.into(),
                         if is_usual { *why.get_or_insert_with(of_this) } else { of_this() },
@@ -252,7 +271,13 @@ fn rows_of(task: &TaskView) -> usize {
 }
 
 /// Adds the details of an attempt that its host has reported.
-fn add_usage(view: &mut TaskView, engine: &Engine, account: AccountId, task: TaskKey, attempt: Attempt) {
+fn add_usage(
+    view: &mut TaskView,
+    engine: &Engine,
+    account: AccountId,
+    task: TaskKey,
+    attempt: Attempt,
+) {
     view.peak_mib = super::measured::peak_mib(engine, account, task, attempt);
     let usage = row::<Usage>(engine, &keys::usage(account, task, attempt));
     view.cpu_ms = usage.map(|usage| usage.user_ms.saturating_add(usage.kernel_ms));
@@ -263,8 +288,8 @@ fn add_usage(view: &mut TaskView, engine: &Engine, account: AccountId, task: Tas
     }
 }
 
-/// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`) and are merged immediately, so a million
-/// tasks need little memory.
+/// Ranges of waiting tasks, keyed by first number. Tasks arrive sorted as text (`10` before `2`)
+/// and are merged immediately, so a million tasks need little memory.
 #[derive(Debug, Default)]
 struct Ranges(BTreeMap<u64, WaitingTasks>);
 
@@ -284,8 +309,8 @@ impl Ranges {
     }
 }
 
-/// Whether the task still counts as ending. It does so until its files are copied to the submitter's folder, because workflow tools read
-/// the files as soon as a task has ended.
+/// Whether the task still counts as ending. It does so until its files are copied to the
+/// submitter's folder, because workflow tools read the files as soon as a task has ended.
 fn is_ending(cluster: &Cluster, task: &TaskRecord) -> bool {
     task.ending == Some(Ending::Closed)
         || (task.state() == TaskState::Completed && cluster.is_delivering(task.job, Some(task)))
@@ -296,8 +321,9 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
     let host_name = |node| inspect::machine_name(cluster, node);
     let host = node.map(host_name);
     let job = cluster.job(task.job);
-    let others =
-        cluster.subtasks_of(task.key).filter(|subtask| node.is_some_and(|first| first != subtask.node));
+    let others = cluster
+        .subtasks_of(task.key)
+        .filter(|subtask| node.is_some_and(|first| first != subtask.node));
     let nodes: Vec<_> = node.into_iter().chain(others.map(|subtask| subtask.node)).collect();
     let is_exclusive =
         job.and_then(|job| job.spec.request.as_ref()).is_some_and(|demand| demand.is_exclusive);
@@ -317,7 +343,10 @@ fn of_task(cluster: &Cluster, task: &TaskRecord) -> TaskView {
         requeues: cluster.restart_count(task),
         restart_cause: cluster.restart_cause(task.key),
         hosts: nodes.iter().filter(|_| nodes.len() > 1).map(|node| host_name(*node)).collect(),
-        parts: nodes.iter().filter_map(|node| Some(cluster.part_on(task.key, *node)?.resources)).collect(),
+        parts: nodes
+            .iter()
+            .filter_map(|node| Some(cluster.part_on(task.key, *node)?.resources))
+            .collect(),
         cores: (is_exclusive && node.is_some()).then(|| nodes.iter().map(cores_on).sum()),
         retry: job.filter(|job| job.spec.retry_of.is_some()).map(|job| job.id.to_string()),
         results: job
@@ -333,7 +362,9 @@ fn cause(failure: &FailureInfo) -> FailureCause {
     match failure.code.as_str() {
         "FailureExitCode" => FailureCause::ExitCode,
         "TaskOverMemory" => FailureCause::Memory,
-        "TaskEnded" if failure.message == FailureInfo::wall_clock().message => FailureCause::WallClock,
+        "TaskEnded" if failure.message == FailureInfo::wall_clock().message => {
+            FailureCause::WallClock
+        }
         "TaskEnded" | FailureInfo::SKIPPED => FailureCause::Ended,
         "MaxInternalRetryCountReached" | FailureInfo::INTERRUPTED => FailureCause::Host,
         _ => FailureCause::Start,
@@ -343,11 +374,15 @@ fn cause(failure: &FailureInfo) -> FailureCause {
 /// Classifies a task's wait reason.
 fn word(why: &WaitReason) -> WaitCause {
     match why {
-        WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => WaitCause::Dependency,
+        WaitReason::Start(Obstacle::Awaits { .. }) | WaitReason::Dependency { .. } => {
+            WaitCause::Dependency
+        }
         WaitReason::Start(Obstacle::Never(_)) => WaitCause::Never,
         WaitReason::Start(Obstacle::HeldByCluster(_)) => WaitCause::HeldByCluster,
         WaitReason::JobNotActive { .. } | WaitReason::Start(Obstacle::Held) => WaitCause::Held,
-        WaitReason::Backoff { .. } | WaitReason::Start(Obstacle::NotBefore(_)) => WaitCause::Backoff,
+        WaitReason::Backoff { .. } | WaitReason::Start(Obstacle::NotBefore(_)) => {
+            WaitCause::Backoff
+        }
         WaitReason::ParallelLimit { .. } => WaitCause::Parallel,
         WaitReason::Limit { .. } | WaitReason::Share { .. } => WaitCause::Limit,
         WaitReason::NoPool { .. } | WaitReason::PoolDeleting | WaitReason::NoReadyNode { .. } => {

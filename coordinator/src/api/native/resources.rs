@@ -1,5 +1,5 @@
-//! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots. `/lote/limits`: the limits that all jobs share.
-//! Signed like a Batch request.
+//! `/lote/jobs/{job}/resources`: the resources that each task requests besides slots.
+//! `/lote/limits`: the limits that all jobs share. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -55,7 +55,12 @@ impl From<&Demand> for ResourcesBody {
     }
 }
 
-pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, good: Value) -> HttpResponse {
+pub(super) async fn propose(
+    api: &BatchApi,
+    account: AccountId,
+    action: Action,
+    good: Value,
+) -> HttpResponse {
     match api.engine.propose(account, action).await {
         Ok(Ok(_)) => HttpResponse::Ok().json(good),
         Ok(Err(refusal)) => refuse(&refusal.into()),
@@ -63,7 +68,8 @@ pub(super) async fn propose(api: &BatchApi, account: AccountId, action: Action, 
     }
 }
 
-/// Returns the job's resource request as a body that can be sent for another job, or `null` if the job requests only slots.
+/// Returns the job's resource request as a body that can be sent for another job, or `null` if the
+/// job requests only slots.
 async fn asked(
     Caller { account, .. }: Caller,
     job: web::Path<String>,
@@ -105,9 +111,11 @@ async fn list(api: web::Data<BatchApi>) -> HttpResponse {
             in_use,
             each: each.get(name).copied(),
         };
-        let of_all = cluster.limits().map(|(name, most, taken)| shown(name, Some(most), Some(taken)));
+        let of_all =
+            cluster.limits().map(|(name, most, taken)| shown(name, Some(most), Some(taken)));
         // Limits on machine resources have only a per-person value, and no total.
-        let is_alone = |(name, _): &(&&str, &u32)| cluster.limits().all(|(known, ..)| known != **name);
+        let is_alone =
+            |(name, _): &(&&str, &u32)| cluster.limits().all(|(known, ..)| known != **name);
         let of_machines = each.iter().filter(is_alone).map(|(name, _)| shown(name, None, None));
         of_all.chain(of_machines).collect()
     });
@@ -124,7 +132,9 @@ async fn set(
     let set_most = most.map(|most| Action::LimitSet { name: name.clone(), most: Some(most) });
     let Some(each) = each else {
         let Some(action) = set_most else {
-            return refuse(&Error::new(Code::MissingRequiredProperty).because("Say `most`, `each` or both."));
+            return refuse(
+                &Error::new(Code::MissingRequiredProperty).because("Say `most`, `each` or both."),
+            );
         };
         return propose(&api, account, action, good).await;
     };

@@ -1,5 +1,5 @@
-//! `/lote/storage/results`: prepares the container in which the tasks of a job store their results (`--store`). Signed like a Batch
-//! request.
+//! `/lote/storage/results`: prepares the container in which the tasks of a job store their results
+//! (`--store`). Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::access::{self, AccessProperties};
@@ -37,15 +37,21 @@ async fn answer(
     }
 }
 
-/// Creates the container if it is missing, and returns a write signature for it. `None` selects the caller's default container.
-pub async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Result<StoreGrant, Error> {
+/// Creates the container if it is missing, and returns a write signature for it. `None` selects the
+/// caller's default container.
+pub async fn grant(
+    api: &BatchApi,
+    caller: &Caller,
+    named: Option<&str>,
+) -> Result<StoreGrant, Error> {
     let account = caller.account;
     let user = caller.rights.user();
     let default = reserved::results_of(user.map(|user| user.id));
     let container = named.unwrap_or(&default).to_owned();
     if !is_container_name(&container) {
         let why = format!(
-            "`{container}` is no name of a container: 3 to 63 small letters, digits and single hyphens."
+            "`{container}` is no name of a container: 3 to 63 small letters, digits and single \
+             hyphens."
         );
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
@@ -57,7 +63,9 @@ pub async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Resu
         let metadata = owners::own(Vec::new(), caller.person.as_ref());
         let create = BlobAction::ContainerCreate { name: container.clone(), metadata };
         match api.engine.propose(account, Action::Blob(Box::new(create))).await? {
-            Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => return Err(refusal.into()),
+            Err(refusal) if refusal.code != RefusalCode::ContainerAlreadyExists => {
+                return Err(refusal.into());
+            }
             _ => {}
         }
     }
@@ -65,14 +73,16 @@ pub async fn grant(api: &BatchApi, caller: &Caller, named: Option<&str>) -> Resu
         check_use(cluster, caller, &container)?;
         let record = cluster.account(account).ok_or(Code::InternalError)?;
         let key = record.keys.first().ok_or(Code::InternalError)?;
-        // Use the owner's access policy only from cluster version 11 on, because older coordinators do not know it.
+        // Use the owner's access policy only from cluster version 11 on, because older coordinators
+        // do not know it.
         let owner = caller.person.as_ref().filter(|_| cluster.version() >= ClusterVersion::V11);
         let query = store_query((&record.name, key), &container, owner, (api.clock)());
         Ok(StoreGrant { container: container.clone(), query })
     })
 }
 
-/// Refuses a container if the caller may not change it, or if a person owns it although its name is reserved for the account.
+/// Refuses a container if the caller may not change it, or if a person owns it although its name is
+/// reserved for the account.
 pub(crate) fn check_use(cluster: &Cluster, caller: &Caller, name: &str) -> Result<(), Error> {
     let Ok(container) = cluster.blobs().container(caller.account, name) else { return Ok(()) };
     if caller.person.is_none() {
@@ -86,8 +96,8 @@ fn forbidden(why: String) -> Error {
     Error::new(Code::InsufficientAccountPermissions).because(why)
 }
 
-/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the signature is valid only while that
-/// person owns the container.
+/// Returns a signed URL query that gives tasks write-only access to a container. With `owner`, the
+/// signature is valid only while that person owns the container.
 pub fn store_query(
     (account, key): (&str, &[u8]),
     container: &str,

@@ -1,4 +1,5 @@
-//! `/lote/retention`: how long the jobs of an account are kept after their end. Signed like a Batch request.
+//! `/lote/retention`: how long the jobs of an account are kept after their end. Signed like a Batch
+//! request.
 
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
@@ -43,7 +44,8 @@ async fn look(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let is_own = |(of, _): &(_, u64)| *of == account;
-    let now = api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
+    let now =
+        api.engine.read(|cluster| cluster.retentions().find(is_own)).map(|(_, keep_ms)| keep_ms);
     let mut answer = JobRetention { keep_ms: now, would_go: None };
     if let Some(keep_ms) = asked.keep_ms {
         let gone = outdated(&api.engine, account, keep_ms, usize::MAX).await;

@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with its retries.
+//! `/lote/jobs/{job}/retry` runs tasks of a job again, and `/lote/jobs/{job}/runs` shows a job with
+//! its retries.
 
 use super::people::VouchedRequest;
 use super::refuse;
@@ -46,7 +47,9 @@ async fn retry(api: &BatchApi, caller: &Caller, job: &str, body: Value) -> Resul
 
 async fn runs(caller: Caller, job: web::Path<String>, api: web::Data<BatchApi>) -> HttpResponse {
     let runs = api.engine.read(|cluster| {
-        let job = cluster.job(lookup::job_key(cluster, caller.account, &job)?).ok_or(Code::JobNotFound)?;
+        let job = cluster
+            .job(lookup::job_key(cluster, caller.account, &job)?)
+            .ok_or(Code::JobNotFound)?;
         let whole = cluster.with_retries(job);
         Ok::<_, Error>(Runs {
             retries: cluster.runs(job.key).skip(1).map(|run| run.id.to_string()).collect(),

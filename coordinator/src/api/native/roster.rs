@@ -1,4 +1,5 @@
-//! `/lote/people`: lets operators list users, remove a user who has left, and readmit a removed user.
+//! `/lote/people`: lets operators list users, remove a user who has left, and readmit a removed
+//! user.
 
 use super::refuse;
 use super::resources::propose;
@@ -44,14 +45,16 @@ async fn list(api: web::Data<BatchApi>, storage: web::Data<Storage>) -> HttpResp
         views.collect()
     });
 
-    let accounts: Vec<AccountId> = api.engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
+    let accounts: Vec<AccountId> =
+        api.engine.read(|cluster| cluster.accounts().map(|(id, _)| id).collect());
     for person in &mut people {
         for &account in &accounts {
             let queued = api.engine.read(|cluster| cluster.queued(account, &person.name));
             person.open_jobs += queued.jobs;
             person.waiting_tasks += queued.tasks;
             if let Some(quota) = &storage.quota {
-                person.stored_bytes += quota.used(&Payer { account, person: person.name.clone() }).await;
+                person.stored_bytes +=
+                    quota.used(&Payer { account, person: person.name.clone() }).await;
             }
         }
     }
@@ -70,17 +73,19 @@ async fn remove(name: web::Path<String>, api: web::Data<BatchApi>) -> HttpRespon
     }
 }
 
-/// Removes a person. First blocks their requests, so that no new work appears while later commands end their existing work.
+/// Removes a person. First blocks their requests, so that no new work appears while later commands
+/// end their existing work.
 async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
     let action = Action::PersonChange { name: name.to_owned(), change: PersonChange::Remove };
     api.engine.propose(keys::CLUSTER, action).await??;
-    let has_signed_in = api
-        .engine
-        .read(|cluster| cluster.roster().any(|(known, record)| known == name && record.first_id.is_some()));
+    let has_signed_in = api.engine.read(|cluster| {
+        cluster.roster().any(|(known, record)| known == name && record.first_id.is_some())
+    });
     let mut removal = Removal { has_signed_in, ..Removal::default() };
     for _ in 0..ROUNDS {
         let left: Vec<(AccountId, Action)> = api.engine.read(|cluster| {
-            let of = |(account, _)| endings(cluster, account, name).map(move |action| (account, action));
+            let of =
+                |(account, _)| endings(cluster, account, name).map(move |action| (account, action));
             cluster.accounts().flat_map(of).collect()
         });
         if left.is_empty() {
@@ -102,21 +107,29 @@ async fn shut_out(api: &BatchApi, name: &str) -> Result<Removal, Error> {
         tokio::time::sleep(ROUND_PAUSE).await;
     }
     let why = format!(
-        "`{name}` can no longer sign in, but some jobs or links could not be ended yet; repeat the command."
+        "`{name}` can no longer sign in, but some jobs or links could not be ended yet; repeat \
+         the command."
     );
     Err(Error::new(Code::OperationInvalidForCurrentState).because(why))
 }
 
 /// The commands that end everything that still runs on a person's behalf in an account.
 fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<Item = Action> {
-    let logins = (cluster.access_tokens(account).filter(move |token| token.rights.person() == Some(name)))
-        .map(|token| Action::AccessChange { change: AccessChange::Revoke(token.name.clone()) });
-    let links =
-        cluster.blobs().containers_of(account, name).filter(|container| !container.policies.is_empty());
+    let logins =
+        (cluster.access_tokens(account).filter(move |token| token.rights.person() == Some(name)))
+            .map(|token| Action::AccessChange { change: AccessChange::Revoke(token.name.clone()) });
+    let links = cluster
+        .blobs()
+        .containers_of(account, name)
+        .filter(|container| !container.policies.is_empty());
     let links = links.map(|container| {
         let name = container.name.to_string();
         let condition = Condition::default();
-        Action::Blob(Box::new(BlobAction::ContainerPolicies { name, condition, policies: Vec::new() }))
+        Action::Blob(Box::new(BlobAction::ContainerPolicies {
+            name,
+            condition,
+            policies: Vec::new(),
+        }))
     });
     let schedules = cluster.schedules(account, None).filter(move |schedule| {
         matches!(schedule.state, ScheduleState::Active | ScheduleState::Disabled)
@@ -127,10 +140,12 @@ fn endings(cluster: &Cluster, account: AccountId, name: &str) -> impl Iterator<I
         condition: Condition::default(),
         change: ScheduleChange::Terminate { force: false },
     });
-    let jobs = cluster.jobs_in(account, JobFilter::Of(Some(name)), NOT_YET, None).filter(move |(_, job)| {
-        cluster.owner(job.key) == Some(name)
-            && !matches!(job.state, JobState::Terminating | JobState::Deleting)
-    });
+    let jobs = cluster.jobs_in(account, JobFilter::Of(Some(name)), NOT_YET, None).filter(
+        move |(_, job)| {
+            cluster.owner(job.key) == Some(name)
+                && !matches!(job.state, JobState::Terminating | JobState::Deleting)
+        },
+    );
     let jobs = jobs.map(|(_, job)| Action::JobTerminate {
         job: job.id.clone(),
         condition: Condition::default(),

@@ -21,7 +21,8 @@ fn not_now(why: impl Into<String>) -> Error {
     Error::new(Code::OperationInvalidForCurrentState).because(why.into())
 }
 
-/// Returns the node of a running task, if its worker supports signals and starting extra processes in a task.
+/// Returns the node of a running task, if its worker supports signals and starting extra processes
+/// in a task.
 pub(super) fn reachable_node(cluster: &Cluster, task: &TaskRecord) -> Result<NodeKey, Error> {
     let node = match task.place {
         TaskPlace::Running { node } => node,
@@ -44,16 +45,24 @@ async fn post(
 ) -> HttpResponse {
     let sent = async {
         let number = signal.to_string();
-        signal_number(&number).ok_or_else(|| Error::property("signal", &number, "signals are 1 to 31"))?;
+        signal_number(&number)
+            .ok_or_else(|| Error::property("signal", &number, "signals are 1 to 31"))?;
         api.engine.linearize().await?;
         let (node, operation) = api.engine.read(|cluster| {
             let task = lookup::task(cluster, caller.account, &path.0, &path.1)?.record;
-            let directory = task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
-            let operation = Operation::Signal { attempt: task.attempt_ref(), directory, signal, to };
+            let directory =
+                task_directory(&cluster.job(task.job).ok_or(Code::JobNotFound)?.id, &task.id);
+            let operation =
+                Operation::Signal { attempt: task.attempt_ref(), directory, signal, to };
             Ok::<_, Error>((reachable_node(cluster, &task)?, operation))
         })?;
         let sent = hosts.signal(node, operation).await;
-        sent.map_err(|error| not_now(format!("The task's machine has not confirmed the signal: {error}.")))
+        sent.map_err(|error| {
+            not_now(format!("The task's machine has not confirmed the signal: {error}."))
+        })
     };
-    sent.await.map_or_else(|error| refuse(&error), |is_sent| HttpResponse::Ok().json(Signalled { is_sent }))
+    sent.await.map_or_else(
+        |error| refuse(&error),
+        |is_sent| HttpResponse::Ok().json(Signalled { is_sent }),
+    )
 }

@@ -1,5 +1,6 @@
-//! `/lote/jobs/{job}/start`: sets or lifts one of a job's start conditions, and answers with the conditions that the job had before.
-//! `/lote/restored/release`: releases all jobs that are held since a restore.
+//! `/lote/jobs/{job}/start`: sets or lifts one of a job's start conditions, and answers with the
+//! conditions that the job had before. `/lote/restored/release`: releases all jobs that are held
+//! since a restore.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -50,7 +51,8 @@ async fn post(
     }
 }
 
-/// Changes the conditions of a job, or of its retry if the retry has not ended. Returns the conditions before the change.
+/// Changes the conditions of a job, or of its retry if the retry has not ended. Returns the
+/// conditions before the change.
 pub(crate) async fn change(
     api: &BatchApi,
     account: AccountId,
@@ -60,7 +62,8 @@ pub(crate) async fn change(
     let (job, before, others, releases) = api.engine.read(|cluster| {
         let job = cluster.job(lookup::job_key(cluster, account, job)?).ok_or(Code::JobNotFound)?;
         let run = cluster.current_run(job);
-        // A resumed job can have several open runs. Release only held runs: releasing any other run would remove its dependencies.
+        // A resumed job can have several open runs. Release only held runs: releasing any other run
+        // would remove its dependencies.
         let is_meant = |other: &&JobRecord| match &change {
             _ if other.key == run.key || other.takes_tasks().is_err() => false,
             StartChange::Hold(tasks) => tasks.is_empty(),
@@ -79,10 +82,15 @@ pub(crate) async fn change(
     let version = api.engine.version();
     let actions = match version >= ClusterVersion::V11 {
         true if let Some(releases) = releases => releases,
-        true => others.into_iter().chain([job]).map(|job| Action::JobStart { job, change: change.clone() }).collect(),
+        true => others
+            .into_iter()
+            .chain([job])
+            .map(|job| Action::JobStart { job, change: change.clone() })
+            .collect(),
         false => in_released_form(api, account, &job, &before, &change).ok_or_else(|| {
             Error::new(Code::InvalidPropertyValue).because(format!(
-                "This change needs cluster version 11, and the cluster is at {version}; `lote upgrade status` shows what keeps it there."
+                "This change needs cluster version 11, and the cluster is at {version}; `lote \
+                 upgrade status` shows what keeps it there."
             ))
         })?,
     };
@@ -92,9 +100,13 @@ pub(crate) async fn change(
     Ok(before)
 }
 
-/// Divides a release among the open runs of a job, because each `scontrol requeuehold` of ended tasks adds a held run. Returns `None` if
-/// the change concerns only the current run.
-fn releases_by_run(cluster: &Cluster, job: &JobRecord, change: &StartChange) -> Option<Vec<Action>> {
+/// Divides a release among the open runs of a job, because each `scontrol requeuehold` of ended
+/// tasks adds a held run. Returns `None` if the change concerns only the current run.
+fn releases_by_run(
+    cluster: &Cluster,
+    job: &JobRecord,
+    change: &StartChange,
+) -> Option<Vec<Action>> {
     let StartChange::Release(tasks) = change else { return None };
     let open: Vec<_> = cluster.runs(job.key).filter(|run| run.takes_tasks().is_ok()).collect();
     if open.len() < 2 {
@@ -103,16 +115,21 @@ fn releases_by_run(cluster: &Cluster, job: &JobRecord, change: &StartChange) -> 
 
     let mut releases = Vec::new();
     for run in open {
-        let own: Vec<_> =
-            tasks.iter().filter(|task| cluster.task_by_id(run.key, task).is_some()).cloned().collect();
+        let own: Vec<_> = tasks
+            .iter()
+            .filter(|task| cluster.task_by_id(run.key, task).is_some())
+            .cloned()
+            .collect();
         if tasks.is_empty() || !own.is_empty() {
-            releases.push(Action::JobStart { job: run.id.clone(), change: StartChange::Release(own) });
+            releases
+                .push(Action::JobStart { job: run.id.clone(), change: StartChange::Release(own) });
         }
     }
     (!releases.is_empty()).then_some(releases)
 }
 
-/// Expresses a change in the log commands of cluster versions below 11, where a job has one condition at a time; `None` if impossible.
+/// Expresses a change in the log commands of cluster versions below 11, where a job has one
+/// condition at a time; `None` if impossible.
 fn in_released_form(
     api: &BatchApi,
     account: AccountId,
@@ -122,8 +139,10 @@ fn in_released_form(
 ) -> Option<Vec<Action>> {
     let job = || job.clone();
     let condition = Condition::default;
-    let disable = || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
-    let enable_if = |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
+    let disable =
+        || Action::JobDisable { job: job(), condition: condition(), tasks: DisableTasks::Wait };
+    let enable_if =
+        |is_set: bool| is_set.then(|| Action::JobEnable { job: job(), condition: condition() });
     let is_held = before.hold.all;
     let has_time = before.not_before.is_some();
     let waits = !before.after.is_empty();
@@ -152,7 +171,10 @@ fn in_released_form(
         }
         StartChange::After { jobs, .. } if jobs.is_empty() => Vec::from_iter(enable_if(waits)),
         StartChange::After { jobs, any: false } if !is_held && !has_time => {
-            vec![Action::JobFollow { job: job(), others: jobs.iter().map(awaited).collect::<Option<_>>()? }]
+            vec![Action::JobFollow {
+                job: job(),
+                others: jobs.iter().map(awaited).collect::<Option<_>>()?,
+            }]
         }
         _ => return None,
     })

@@ -1,5 +1,5 @@
-//! `/lote/status`: an overview of the cluster's members and work, for `lote status`. Requests must be signed like Batch API requests,
-//! because the answer names pools and jobs.
+//! `/lote/status`: an overview of the cluster's members and work, for `lote status`. Requests must
+//! be signed like Batch API requests, because the answer names pools and jobs.
 
 use super::{health, jobs, upgrade};
 use crate::api::batch::{Caller, For, Pages};
@@ -38,7 +38,8 @@ pub struct StatusSources {
     pub inputs: InputLocator,
 }
 
-/// The caller who reads the status: only an account sees the names of its pools, and only the operator sees paths.
+/// The caller who reads the status: only an account sees the names of its pools, and only the
+/// operator sees paths.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Viewer {
     /// The caller's account; `None` for a request without a key, such as `/metrics`.
@@ -79,7 +80,8 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
         health: health::shown(&problems),
         software: version::software().to_owned(),
         version: Some(upgrade::shown(&watch.engine, &watch.versions)),
-        // Cluster time advances only with commands, so no job of an idle cluster would become overdue by it.
+        // Cluster time advances only with commands, so no job of an idle cluster would become
+        // overdue by it.
         held_up: watch.engine.read(|cluster| Forecast::held_up(cluster, account, clock::wall())),
         replica: view::Replica {
             member: replica.member,
@@ -107,7 +109,11 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
             }),
         },
         clocks: view::Clocks {
-            off_ms: clocks.off_ms.iter().map(|(member, off_ms)| (member.to_string(), *off_ms)).collect(),
+            off_ms: clocks
+                .off_ms
+                .iter()
+                .map(|(member, off_ms)| (member.to_string(), *off_ms))
+                .collect(),
             is_off: clocks.is_off,
         },
         members: watch.engine.read(|cluster| members(cluster, &watch.replica.members(), &told)),
@@ -119,7 +125,8 @@ pub async fn facts(watch: &StatusSources, account: AccountId, is_operator: bool)
     }
 }
 
-/// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows their replication progress.
+/// Lists the admitted members, with the Raft status of each coordinator. Only the leader knows
+/// their replication progress.
 fn members(
     cluster: &Cluster,
     raft: &BTreeMap<MemberId, MemberStatus>,
@@ -164,7 +171,8 @@ pub fn host_state(cluster: &Cluster, host: &HostRecord) -> MemberState {
 }
 
 async fn hosts(engine: &Engine, facts: &[HostSessionStatus]) -> Vec<view::Host> {
-    let facts: BTreeMap<u32, &HostSessionStatus> = facts.iter().map(|facts| (facts.host, facts)).collect();
+    let facts: BTreeMap<u32, &HostSessionStatus> =
+        facts.iter().map(|facts| (facts.host, facts)).collect();
     let mut hosts = Vec::new();
     let mut seen = HostKey::default();
     let sharing = engine.read(sharing_hosts);
@@ -190,8 +198,9 @@ fn of_host(
     facts: Option<&HostSessionStatus>,
     sharing: &BTreeSet<HostKey>,
 ) -> view::Host {
-    let label =
-        |wanted| host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    let label = |wanted| {
+        host.capacity.labels.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone())
+    };
     let cores = host.capacity.real_cores();
     view::Host {
         host: host.key.0,

@@ -1,5 +1,6 @@
-//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and `/repair` start a check or a repair of
-//! the chunks on every coordinator, and `/copies` sets how many coordinators store the account's content. Signed like a Batch request.
+//! `/lote/storage` reports the state of the chunks on all coordinators. `/lote/storage/verify` and
+//! `/repair` start a check or a repair of the chunks on every coordinator, and `/copies` sets how
+//! many coordinators store the account's content. Signed like a Batch request.
 
 use super::members::{Admin, change_of};
 use crate::api::batch::{self, Caller, For, Pages};
@@ -90,7 +91,8 @@ async fn free(Caller { account, .. }: Caller, stores: web::Data<Stores>) -> Http
     begin(account, &stores, Work::Free).await
 }
 
-/// Starts `work`. Responds with the status from before the start, and with the coordinators that started it.
+/// Starts `work`. Responds with the status from before the start, and with the coordinators that
+/// started it.
 async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse {
     let mut before = shown(stores, account).await;
     let begun = begin_everywhere(stores, work).await;
@@ -100,11 +102,13 @@ async fn begin(account: AccountId, stores: &Stores, work: Work) -> HttpResponse 
     HttpResponse::Accepted().json(before)
 }
 
-/// Starts `work` on all coordinators, and returns the ones that started. An older build may not support the work.
+/// Starts `work` on all coordinators, and returns the ones that started. An older build may not
+/// support the work.
 pub async fn begin_everywhere(stores: &Stores, work: Work) -> Vec<PeerId> {
     stores.upkeep.begin(work);
     let others = (stores.others)().all();
-    let answers = join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Begin(work)))).await;
+    let answers =
+        join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Begin(work)))).await;
     let begun = others.into_iter().zip(answers).filter(|(_, answer)| answer.is_some());
     std::iter::once(stores.network.peer()).chain(begun.map(|(peer, _)| peer)).collect()
 }
@@ -113,7 +117,9 @@ async fn ask(network: &Network, peer: PeerId, request: Request) -> Option<Respon
     let asked = tokio::time::timeout(ANSWER_WITHIN, asking::ask(network, peer, &request)).await;
     asked
         .ok()?
-        .inspect_err(|error| tracing::debug!(%peer, %error, "a storage request to a coordinator failed"))
+        .inspect_err(
+            |error| tracing::debug!(%peer, %error, "a storage request to a coordinator failed"),
+        )
         .ok()
 }
 
@@ -122,7 +128,8 @@ pub async fn shown(stores: &Stores, account: AccountId) -> StorageStatus {
     let known = (stores.others)();
     let staying = known.staying.len() + usize::from(!known.own_leaves);
     let others = known.all();
-    let answers = join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Status))).await;
+    let answers =
+        join_all(others.iter().map(|peer| ask(&stores.network, *peer, Request::Status))).await;
     let mut all = vec![(own, Some(stores.upkeep.status()))];
     all.extend(others.iter().zip(answers).map(|(peer, answer)| match answer {
         Some(Response::Status(status)) => (*peer, Some(*status)),

@@ -1,8 +1,10 @@
 //! `/lote/submissions`: creates the job of a [`Submission`]. Signed like a Batch request.
 //!
-//! Nearly every job fits into one log command. Otherwise the coordinator adds the remaining tasks in further commands, even if the client
-//! disconnects. Each command's idempotency key is derived from the submission's key, so a repeated request applies nothing twice, and
-//! completes a job that another coordinator began. Such a job is partial until its last command (`state/jobs/partial.rs`).
+//! Nearly every job fits into one log command. Otherwise the coordinator adds the remaining tasks
+//! in further commands, even if the client disconnects. Each command's idempotency key is derived
+//! from the submission's key, so a repeated request applies nothing twice, and completes a job that
+//! another coordinator began. Such a job is partial until its last command
+//! (`state/jobs/partial.rs`).
 
 pub mod files;
 mod resume;
@@ -68,7 +70,8 @@ async fn post(
     }
 }
 
-/// Creates the job, or adds tasks to it. `person` is the user whose identity a worker has confirmed; the tasks run as that user.
+/// Creates the job, or adds tasks to it. `person` is the user whose identity a worker has
+/// confirmed; the tasks run as that user.
 pub async fn submit(
     api: &BatchApi,
     caller: &Caller,
@@ -87,14 +90,17 @@ pub async fn submit(
     }
     if let Some(sent) = &submission.sent {
         api.engine.linearize().await?;
-        if api.engine.read(|cluster| cluster.blobs().blob(caller.account, sent, TREE_FILE).is_ok()) {
+        if api.engine.read(|cluster| cluster.blobs().blob(caller.account, sent, TREE_FILE).is_ok())
+        {
             specs.set_tree()?;
         }
     }
     let resumed = api.engine.read(|cluster| {
         check_image(cluster, caller.account, submission, &specs.job)?;
         let resumes = submission.resumes.as_ref();
-        resumes.map(|resumes| resume::attach(cluster, caller, &resumes.job, &mut specs.job)).transpose()
+        resumes
+            .map(|resumes| resume::attach(cluster, caller, &resumes.job, &mut specs.job))
+            .transpose()
     })?;
 
     // The idempotency key is scoped to one caller, and a dry run does not use up the key.
@@ -112,8 +118,9 @@ pub async fn submit(
     } else if submission.continues {
         writer.add(specs.arrays(), specs.singles().peekable(), !submission.has_more).await?;
     } else {
-        let pool =
-            |cluster: &Cluster| cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off;
+        let pool = |cluster: &Cluster| {
+            cluster.pool_by_id(caller.account, &specs.job.pool)?.spec.rules.if_cut_off
+        };
         specs.set_fault_rules(api.engine.read(pool));
         writer.create(&specs).await?;
     }
@@ -129,7 +136,8 @@ pub async fn submit(
     });
     // Warn instead of refusing, because earlier releases accepted scripts with this option.
     if submission.no_requeue && !submission.has_more && version < ClusterVersion::V11 {
-        let why = "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
+        let why =
+            "--no-requeue is not followed until the cluster is upgraded (`lote upgrade status`)";
         receipt.warnings.push(why.to_owned());
     }
     if let Some(job) = resumed.filter(|_| !submission.has_more) {
@@ -140,12 +148,17 @@ pub async fn submit(
 
 fn check_key(submission: &Submission) -> Result<(), Error> {
     if submission.key.is_empty() || submission.key.len() > KEY_MAX {
-        return Err(Error::property("key", &submission.key, format!("it must have 1 to {KEY_MAX} bytes")));
+        return Err(Error::property(
+            "key",
+            &submission.key,
+            format!("it must have 1 to {KEY_MAX} bytes"),
+        ));
     }
     Ok(())
 }
 
-/// Below cluster version 11, ignores `person` if the tasks need not run as that user: earlier releases lack `is_person_optional`.
+/// Below cluster version 11, ignores `person` if the tasks need not run as that user: earlier
+/// releases lack `is_person_optional`.
 fn effective_person<'a>(
     submission: &Submission,
     person: Option<&'a Person>,
@@ -166,30 +179,43 @@ fn check_image(
         return Ok(());
     }
 
-    match cluster.pool_by_id(account, &job.pool).filter(|pool| !pool.spec.has_container_configuration()) {
+    match cluster
+        .pool_by_id(account, &job.pool)
+        .filter(|pool| !pool.spec.has_container_configuration())
+    {
         None => Ok(()),
         Some(pool) => Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-            "The pool `{}` does not let users run images such as `{image}`; an operator creates one with `lote pool create NAME --machines --allow-images`.",
+            "The pool `{}` does not let users run images such as `{image}`; an operator creates \
+             one with `lote pool create NAME --machines --allow-images`.",
             pool.id
         ))),
     }
 }
 
-/// Warns a new job's owner if no machine or limit allows the requested resources, or if the requested GPU type is ignored.
+/// Warns a new job's owner if no machine or limit allows the requested resources, or if the
+/// requested GPU type is ignored.
 pub(crate) fn warnings(cluster: &Cluster, key: JobKey) -> Vec<String> {
-    let Some((job, demand)) = cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
+    let Some((job, demand)) =
+        cluster.job(key).and_then(|job| Some((job, job.spec.request.as_deref()?)))
     else {
         return Vec::new();
     };
-    let pool =
-        cluster.pool_by_id(job.account, &job.spec.pool).filter(|pool| !cluster.knows_gpu_types(pool.key));
+    let pool = cluster
+        .pool_by_id(job.account, &job.spec.pool)
+        .filter(|pool| !cluster.knows_gpu_types(pool.key));
     let any_gpu = demand.gpu_type.as_ref().zip(pool).map(|(wanted, pool)| {
-        format!("no machine of `{}` knows the type of its GPUs, so any GPU will do for `{wanted}` (`lote worker --label gpu=TYPE`)", pool.id)
+        format!(
+            "no machine of `{}` knows the type of its GPUs, so any GPU will do for `{wanted}` \
+             (`lote worker --label gpu=TYPE`)",
+            pool.id
+        )
     });
     let is_about_demand = |reason: &WaitReason| {
         use WaitReason::{MachineTooSmall, NoGpuType, Share, TooFewNodes};
-        matches!(reason, MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. })
-            && reason.needs_a_change()
+        matches!(
+            reason,
+            MachineTooSmall { .. } | NoGpuType { .. } | Share { .. } | TooFewNodes { .. }
+        ) && reason.needs_a_change()
     };
     let never = cluster.waiting(key).map(|waiting| waiting.reason).find(is_about_demand);
     any_gpu.into_iter().chain(never.map(|reason| format!("nothing runs: {reason}"))).collect()
@@ -203,7 +229,9 @@ async fn propose_once(
     action: Action,
 ) -> Result<Outcome, Error> {
     let hash = blake3::hash(key.as_bytes());
-    let key = IdempotencyKey(hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)));
+    let key = IdempotencyKey(
+        hash.as_bytes().first_chunk().map_or(0, |bytes| u128::from_le_bytes(*bytes)),
+    );
     let action = audit::signed(action, || api.engine.version());
     Ok(api.engine.propose_command(Command { account, key, action }).await??)
 }
@@ -219,22 +247,33 @@ pub(crate) struct JobWriter<'a> {
 }
 
 impl JobWriter<'_> {
-    pub(crate) fn new(api: &BatchApi, account: AccountId, job: JobId, key: String) -> JobWriter<'_> {
+    pub(crate) fn new(
+        api: &BatchApi,
+        account: AccountId,
+        job: JobId,
+        key: String,
+    ) -> JobWriter<'_> {
         JobWriter { api, account, job, key, count: Cell::new(0) }
     }
 
-    /// Proposes a command. Assigns its idempotency key before the future runs, so concurrent commands get the same keys in a repeated
-    /// request.
-    pub(crate) fn propose(&self, action: Action) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
+    /// Proposes a command. Assigns its idempotency key before the future runs, so concurrent
+    /// commands get the same keys in a repeated request.
+    pub(crate) fn propose(
+        &self,
+        action: Action,
+    ) -> impl Future<Output = Result<Outcome, Error>> + use<'_> {
         let number = self.count.replace(self.count.get() + 1);
         propose_once(self.api, self.account, format!("{number} {}", self.key), action)
     }
 
     pub(crate) fn number(&self) -> Result<JobKey, Error> {
-        let found = self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
+        let found =
+            self.api.engine.read(|cluster| Some(cluster.job_by_id(self.account, &self.job)?.key));
         found.ok_or_else(|| {
-            let why =
-                format!("The job `{}` has been deleted, or its key was used for another job.", self.job);
+            let why = format!(
+                "The job `{}` has been deleted, or its key was used for another job.",
+                self.job
+            );
             Error::new(Code::JobNotFound).because(why)
         })
     }
@@ -260,10 +299,15 @@ impl JobWriter<'_> {
         let spec = if is_whole && ends {
             JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..specs.job.clone() }
         } else {
-            JobSpec { is_partial: self.api.engine.version() >= ClusterVersion::V11, ..specs.job.clone() }
+            JobSpec {
+                is_partial: self.api.engine.version() >= ClusterVersion::V11,
+                ..specs.job.clone()
+            }
         };
-        let jobs =
-            [WholeJob { spec, after: specs.after.clone(), tasks }].into_iter().chain(together).collect();
+        let jobs = [WholeJob { spec, after: specs.after.clone(), tasks }]
+            .into_iter()
+            .chain(together)
+            .collect();
         if specs.submission.dry_run {
             return self.propose(Action::JobsCheck { jobs }).await.map(drop);
         }
@@ -277,15 +321,21 @@ impl JobWriter<'_> {
             }
             let singles = specs.singles().skip(singles_sent).peekable();
             match self.add(specs.arrays().skip(arrays_sent), singles, ends).await {
-                // Ignore the refusal: the job was just skipped or cancelled, so its remaining tasks would not run anyway.
-                Err(error) if [Code::JobCompleted, Code::JobBeingTerminated].contains(&error.code) => Ok(()),
+                // Ignore the refusal: the job was just skipped or cancelled, so its remaining tasks
+                // would not run anyway.
+                Err(error)
+                    if [Code::JobCompleted, Code::JobBeingTerminated].contains(&error.code) =>
+                {
+                    Ok(())
+                }
                 added => added,
             }
         };
         self.or_delete(rest.await, specs).await
     }
 
-    /// Deletes the new job if the cluster has refused a part of it. After other failures the job stays for the repeated request.
+    /// Deletes the new job if the cluster has refused a part of it. After other failures the job
+    /// stays for the repeated request.
     async fn or_delete(&self, result: Result<(), Error>, specs: &Specs<'_>) -> Result<(), Error> {
         if result.as_ref().is_err_and(|error| error.code != Code::ServerBusy) {
             let notification = specs.notification.iter().map(|job| &job.spec.id);
@@ -293,8 +343,11 @@ impl JobWriter<'_> {
                 self.api.engine.read(|cluster| specs.is_notification(cluster, self.account, id))
             };
             for job in notification.filter(is_ours).chain([&self.job]) {
-                let delete =
-                    Action::JobDelete { job: job.clone(), condition: Condition::default(), force: false };
+                let delete = Action::JobDelete {
+                    job: job.clone(),
+                    condition: Condition::default(),
+                    force: false,
+                };
                 // Ignore a failed deletion, because the caller needs the original refusal.
                 let _ = self.propose(delete).await;
             }
@@ -302,7 +355,8 @@ impl JobWriter<'_> {
         result
     }
 
-    /// Adds tasks to the job. With `ends` they are the last tasks, and the job is set to end when all its tasks are complete.
+    /// Adds tasks to the job. With `ends` they are the last tasks, and the job is set to end when
+    /// all its tasks are complete.
     pub(crate) async fn add(
         &self,
         arrays: impl Iterator<Item = TaskArray>,
@@ -321,20 +375,27 @@ impl JobWriter<'_> {
         }
         let commands = std::iter::from_fn(|| {
             let first = singles.next()?;
-            let mut tasks =
-                fitting(&mut singles, COMMAND_BYTES.saturating_sub(weigh(&first)), TASKS_PER_COMMAND - 1);
+            let mut tasks = fitting(
+                &mut singles,
+                COMMAND_BYTES.saturating_sub(weigh(&first)),
+                TASKS_PER_COMMAND - 1,
+            );
             tasks.insert(0, first);
             Some(self.propose(Action::TasksAdd { job: job.clone(), tasks }))
         });
         let check = |outcome| async move {
             let Outcome::TasksAdded(results) = outcome else { return Ok(()) };
             let refused = results.into_iter().find_map(|(id, result)| Some((id, result.err()?)));
-            refused.map_or(Ok(()), |(id, refusal)| Err(Error::from(refusal).with("TaskId", id.as_str())))
+            refused.map_or(Ok(()), |(id, refusal)| {
+                Err(Error::from(refusal).with("TaskId", id.as_str()))
+            })
         };
         stream::iter(commands).buffered(COMMANDS_AT_ONCE).try_for_each(check).await?;
         if ends {
-            let patch =
-                JobPatch { on_all_tasks_complete: Some(AllTasksAction::TerminateJob), ..JobPatch::default() };
+            let patch = JobPatch {
+                on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
+                ..JobPatch::default()
+            };
             self.propose(Action::JobPatch {
                 job: job.clone(),
                 condition: Condition::default(),

@@ -1,5 +1,5 @@
-//! `/lote/jobs`: creates jobs together with their first tasks, for the command `lote job submit` in release 8974e15. Either all jobs are
-//! created or none. Signed like a Batch request.
+//! `/lote/jobs`: creates jobs together with their first tasks, for the command `lote job submit` in
+//! release 8974e15. Either all jobs are created or none. Signed like a Batch request.
 
 use super::arrays::Array;
 use super::following::Other;
@@ -49,10 +49,11 @@ struct NewJobs {
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum Request {
-    /// A request with a voucher: a worker's signed statement of which user sent it. The tasks run as that user. `request` is the text of a
-    /// [`NewJobs`].
+    /// A request with a voucher: a worker's signed statement of which user sent it. The tasks run
+    /// as that user. `request` is the text of a [`NewJobs`].
     Vouched(VouchedRequest),
-    /// A request without a worker's statement of who sent it. The JSON is parsed later, so that errors can name the invalid field.
+    /// A request without a worker's statement of who sent it. The JSON is parsed later, so that
+    /// errors can name the invalid field.
     Plain(Value),
 }
 
@@ -87,15 +88,21 @@ impl NewJob {
     }
 }
 
-async fn propose(api: &BatchApi, (who, account): (&Who, AccountId), request: Request) -> Result<(), Error> {
+async fn propose(
+    api: &BatchApi,
+    (who, account): (&Who, AccountId),
+    request: Request,
+) -> Result<(), Error> {
     let version = api.engine.version();
     if version < ClusterVersion::V10 {
         let why = format!(
-            "Jobs are made together with their tasks from cluster version 10 on; the cluster is at {version}."
+            "Jobs are made together with their tasks from cluster version 10 on; the cluster is \
+             at {version}."
         );
         return Err(Error::new(Code::NotImplemented).because(why));
     }
-    let invalid = |error: serde_json::Error| Error::new(Code::InvalidRequestBody).because(error.to_string());
+    let invalid =
+        |error: serde_json::Error| Error::new(Code::InvalidRequestBody).because(error.to_string());
     let (jobs, person) = match &request {
         Request::Plain(body) => (NewJobs::deserialize(body).map_err(invalid)?, None),
         Request::Vouched(vouched) => {

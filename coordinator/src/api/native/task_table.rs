@@ -1,4 +1,5 @@
-//! `/lote/jobs/{job}/table`: the input, command and result of each task of a job, by its latest run, in pages.
+//! `/lote/jobs/{job}/table`: the input, command and result of each task of a job, by its latest
+//! run, in pages.
 
 use super::submission::specs::ENTRY;
 use super::{inspect, measured, refuse};
@@ -49,14 +50,25 @@ pub(super) fn status(cluster: &Cluster, task: &TaskRecord) -> TaskStatus {
 }
 
 /// Builds one page of the table. Reads from disk.
-fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Result<TaskPage, Error> {
-    let as_id = |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
+fn page(
+    engine: &Engine,
+    caller: &Caller,
+    job: &str,
+    after: Option<&str>,
+) -> Result<TaskPage, Error> {
+    let as_id =
+        |id| TaskId::new(id).map_err(|error| Error::property("after", id, error.to_string()));
     let after = after.map(as_id).transpose()?;
     let tasks: Vec<(TaskRecord, TaskRow)> = engine.read(|cluster| {
         let job = lookup::job_key(cluster, caller.account, job)?;
         let who = caller.who(cluster);
         for run in cluster.runs(job) {
-            access::check(&who, Right::Read, Thing::Job(run.id.as_str()), &AccessProperties::of(&run.spec))?;
+            access::check(
+                &who,
+                Right::Read,
+                Thing::Job(run.id.as_str()),
+                &AccessProperties::of(&run.spec),
+            )?;
         }
         let tasks = cluster.latest_tasks(job, after.as_ref()).take(TASKS_MAX + 1);
         Ok::<_, Error>(tasks.map(|task| (task.clone(), of_record(cluster, task))).collect())
@@ -75,7 +87,8 @@ fn page(engine: &Engine, caller: &Caller, job: &str, after: Option<&str>) -> Res
             row.awaits_usage = row.peak_mib.is_none() && measured::has_just_ended(&task);
         }
         row.is_redirected = spec.output_to().is_some();
-        // Prefer the input in the environment variable, because the display name truncates a long input.
+        // Prefer the input in the environment variable, because the display name truncates a long
+        // input.
         let entry = spec.environment.into_iter().rfind(|setting| setting.name == ENTRY);
         row.input = spec.display_name.map(|name| entry.map_or(name, |entry| entry.value));
         row.command = spec.command_line;
@@ -93,7 +106,11 @@ fn of_record(cluster: &Cluster, task: &TaskRecord) -> TaskRow {
         run: cluster.job(task.job).map(|run| run.id.to_string()).unwrap_or_default(),
         status: status(cluster, task),
         exit_code: task.exit_code.filter(|_| has_ended),
-        run_ms: task.ended.zip(task.started).filter(|_| has_ended).map(|(end, start)| end.since_ms(start)),
+        run_ms: task
+            .ended
+            .zip(task.started)
+            .filter(|_| has_ended)
+            .map(|(end, start)| end.since_ms(start)),
         machine: node.map(|node| inspect::machine_name(cluster, node)),
         ..TaskRow::default()
     }

@@ -1,11 +1,13 @@
-//! `/lote/jobs/{job}/tasks/{task}/terminal`, `…/guest` and `…/ports/{port}`: WebSockets to a running task, for `lote shell`,
-//! `srun --jobid` and `lote forward`. Signed like a Batch request.
+//! `/lote/jobs/{job}/tasks/{task}/terminal`, `…/guest` and `…/ports/{port}`: WebSockets to a
+//! running task, for `lote shell`, `srun --jobid` and `lote forward`. Signed like a Batch request.
 //!
-//! Binary messages carry the data; an empty message means that the client has finished writing. In text messages the client reports its
-//! terminal size (`{"rows": 24, "columns": 80}`) and how many terminal bytes it has displayed (`{"seen": 70000}`); the terminal pauses when
-//! 256 KiB are not yet displayed. The server's first message is a text such as `{"from": 0}`: the offset in the terminal's output of the
-//! bytes that follow. When the task's side ends, the server closes the connection with code 1000. When the client's key or token is revoked,
-//! the server drops the connection.
+//! Binary messages carry the data; an empty message means that the client has finished writing. In
+//! text messages the client reports its terminal size (`{"rows": 24, "columns": 80}`) and how many
+//! terminal bytes it has displayed (`{"seen": 70000}`); the terminal pauses when 256 KiB are not
+//! yet displayed. The server's first message is a text such as `{"from": 0}`: the offset in the
+//! terminal's output of the bytes that follow. When the task's side ends, the server closes the
+//! connection with code 1000. When the client's key or token is revoked, the server drops the
+//! connection.
 
 pub use crate::node_files::OpenTunnels;
 
@@ -45,7 +47,8 @@ const WAITING_MAX: usize = 2;
 const SAY_EVERY: Duration = Duration::from_secs(15);
 /// A connection that is silent for this long counts as lost.
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How long to wait for the client to close the connection; the client may still have much output to display.
+/// How long to wait for the client to close the connection; the client may still have much output
+/// to display.
 const CLOSE_WITHIN: Duration = Duration::from_secs(60);
 /// How often an open connection checks that its key or token is not revoked.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -54,16 +57,27 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 pub fn service(config: &mut web::ServiceConfig, hosts: Arc<HostFiles>) {
     config
         .app_data(web::Data::from(hosts))
-        .page(For::May(Right::Change), Method::GET, "/lote/jobs/{job}/tasks/{task}/terminal", terminal)
+        .page(
+            For::May(Right::Change),
+            Method::GET,
+            "/lote/jobs/{job}/tasks/{task}/terminal",
+            terminal,
+        )
         .page(For::May(Right::Change), Method::GET, &guest_path("{job}", "{task}"), guest)
-        .page(For::May(Right::Change), Method::GET, "/lote/jobs/{job}/tasks/{task}/ports/{port}", port);
+        .page(
+            For::May(Right::Change),
+            Method::GET,
+            "/lote/jobs/{job}/tasks/{task}/ports/{port}",
+            port,
+        );
 }
 
 #[derive(Debug, Deserialize)]
 struct TerminalQuery {
     rows: u16,
     columns: u16,
-    /// Number of bytes that the client has already seen; if absent, the client gets the terminal's current content.
+    /// Number of bytes that the client has already seen; if absent, the client gets the terminal's
+    /// current content.
     after: Option<u64>,
 }
 
@@ -78,7 +92,8 @@ async fn terminal(
 ) -> HttpResponse {
     let TerminalQuery { rows, columns, after } = *asked;
     let side = |side: u16| side.clamp(1, Terminal::SIDE_MAX);
-    let to = To::Terminal { size: TerminalSize { rows: side(rows), columns: side(columns) }, after };
+    let to =
+        To::Terminal { size: TerminalSize { rows: side(rows), columns: side(columns) }, after };
     let (job, task) = path.into_inner();
     answer(&caller, &request, payload, (&api, &hosts), (&job, &task), to).await
 }
@@ -112,17 +127,20 @@ struct GuestQuery {
     voucher: String,
 }
 
-/// Checks that the caller may run a program in the task. The right to change the job is not enough to run as the task's user.
+/// Checks that the caller may run a program in the task. The right to change the job is not enough
+/// to run as the task's user.
 fn check_guest(
     api: &BatchApi,
     caller: &Caller,
     request: &HttpRequest,
     tunnel: &Request,
 ) -> Result<(), Error> {
-    let spec = api.engine.task_spec(caller.account, tunnel.attempt.task)?.ok_or(Code::TaskNotFound)?;
+    let spec =
+        api.engine.task_spec(caller.account, tunnel.attempt.task)?.ok_or(Code::TaskNotFound)?;
     let UserIdentity::Person(owner) = spec.user_identity else { return Ok(()) };
     let query = web::Query::<GuestQuery>::from_query(request.query_string()).ok();
-    let vouched = query.and_then(|query| serde_json::from_str::<VouchedRequest>(&query.voucher).ok());
+    let vouched =
+        query.and_then(|query| serde_json::from_str::<VouchedRequest>(&query.voucher).ok());
     if let Some(vouched) = vouched.filter(|vouched| vouched.request == request.path()) {
         let person = vouched.person(api, &api.engine.read(|cluster| caller.who(cluster)))?;
         if (person.user, &person.name) == (owner.user, &owner.name) {
@@ -130,7 +148,8 @@ fn check_guest(
         }
     }
     Err(Error::new(Code::OperationInvalidForCurrentState).because(format!(
-        "The job runs as `{}`. Only that person starts a step in it, from a machine with a trusted worker.",
+        "The job runs as `{}`. Only that person starts a step in it, from a machine with a \
+         trusted worker.",
         owner.name
     )))
 }
@@ -177,7 +196,8 @@ async fn open(
         let why = "The task has no terminal; `lote job cat` shows what it writes.";
         return Err(Error::new(Code::ResourceNotFound).because(why));
     }
-    let not_now = |why: String| Error::new(Code::OperationInvalidForCurrentState).because(sentence(&why));
+    let not_now =
+        |why: String| Error::new(Code::OperationInvalidForCurrentState).because(sentence(&why));
     let (from, stream) = hosts.reach(&tunnel).await.map_err(not_now)?;
     let (sender, messages) = mpsc::channel(WAITING_MAX);
     actix_web::rt::spawn(async move {
@@ -210,15 +230,23 @@ fn sentence(why: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Builds the tunnel request for the node where a task runs. A terminal's last output stays available briefly after the task ends.
-fn place(cluster: &Cluster, account: AccountId, (job, id): (&str, &str), to: To) -> Result<Request, Error> {
+/// Builds the tunnel request for the node where a task runs. A terminal's last output stays
+/// available briefly after the task ends.
+fn place(
+    cluster: &Cluster,
+    account: AccountId,
+    (job, id): (&str, &str),
+    to: To,
+) -> Result<Request, Error> {
     let task = lookup::task(cluster, account, job, id)?;
     if to == To::Guest {
         signals::reachable_node(cluster, &task.record)?;
     }
     let is_over = matches!(task.record.place, TaskPlace::Completed { .. });
-    let node =
-        task.place.and_then(|place| place.key).filter(|_| !is_over || matches!(to, To::Terminal { .. }));
+    let node = task
+        .place
+        .and_then(|place| place.key)
+        .filter(|_| !is_over || matches!(to, To::Terminal { .. }));
     let node = node.ok_or_else(|| {
         let why = if is_over { "The task has ended." } else { "The task does not run yet." };
         Error::new(Code::OperationInvalidForCurrentState).because(why)
@@ -281,13 +309,15 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
                 ws::Frame::Pong(_) => continue,
                 ws::Frame::Close(_) | ws::Frame::Continuation(_) => return,
             };
-            // Ignore a failed send: the task's side has ended, and `writes` reports that to the client.
+            // Ignore a failed send: the task's side has ended, and `writes` reports that to the
+            // client.
             let _ = to_task.send(&frame).await;
         }
     };
     let mut reads = pin!(reads);
     tokio::select! {
-        // Closing with unread input would lose data that is on its way to the client, so let the client close first.
+        // Closing with unread input would lose data that is on its way to the client, so let the
+        // client close first.
         () = writes => drop(timeout(CLOSE_WITHIN, &mut reads).await),
         () = &mut reads => {}
     }

@@ -20,7 +20,8 @@ struct CompletionRate {
 }
 
 impl CompletionRate {
-    /// Adds one job's completion rate. Assumes that the job's running tasks take as long on average as its finished tasks did.
+    /// Adds one job's completion rate. Assumes that the job's running tasks take as long on average
+    /// as its finished tasks did.
     fn add(&mut self, running: u64, ended: u64, took_ms: u64) {
         if ended > 0 {
             let mean_ms = took_ms.max(1) as f64 / ended as f64;
@@ -47,11 +48,13 @@ pub async fn of_jobs(
     engine.read(|cluster| {
         for job in jobs.iter().filter_map(|job| cluster.job(*job)).filter(waits) {
             waiting.push(job.key);
-            let view =
-                cluster.pool_by_id(account, &job.spec.pool).and_then(|pool| cluster.pool_ready(pool.key));
+            let view = cluster
+                .pool_by_id(account, &job.spec.pool)
+                .and_then(|pool| cluster.pool_ready(pool.key));
             planned.extend(view.filter(|view| view.requests(job.key)).map(|_| job.key));
-            if let Some(pool) =
-                cluster.pool_by_id(account, &job.spec.pool).filter(|_| !pools.contains_key(&job.spec.pool))
+            if let Some(pool) = cluster
+                .pool_by_id(account, &job.spec.pool)
+                .filter(|_| !pools.contains_key(&job.spec.pool))
             {
                 pools.insert(
                     job.spec.pool.clone(),
@@ -67,7 +70,9 @@ pub async fn of_jobs(
     let looking = engine.by_turns(|cluster, turn| {
         for job in cluster.newest_jobs(account, false, seen) {
             seen = Some(job.key);
-            if let Some((_, pace)) = pools.get_mut(&job.spec.pool).filter(|_| job.counts.running > 0) {
+            if let Some((_, pace)) =
+                pools.get_mut(&job.spec.pool).filter(|_| job.counts.running > 0)
+            {
                 let ended = job.counts.succeeded.saturating_add(job.counts.failed);
                 pace.add(job.counts.running, ended, cluster.job_times(job.key).took_ms);
             }
@@ -79,7 +84,9 @@ pub async fn of_jobs(
     });
     looking.await;
     let of_pool = |(places, pace): (BTreeMap<JobKey, u64>, CompletionRate)| {
-        places.into_iter().map(move |(job, place)| (job, QueuePosition { place, in_ms: pace.until(place) }))
+        places
+            .into_iter()
+            .map(move |(job, place)| (job, QueuePosition { place, in_ms: pace.until(place) }))
     };
     let turns: BTreeMap<JobKey, QueuePosition> = pools.into_values().flat_map(of_pool).collect();
     let forecast = if planned.is_empty() {
@@ -92,7 +99,11 @@ pub async fn of_jobs(
         let reserved = || Some(forecast.reservation(job)?.start?.since_ms(now));
         Some((
             job,
-            if planned.contains(&job) { QueuePosition { in_ms: reserved(), ..position } } else { position },
+            if planned.contains(&job) {
+                QueuePosition { in_ms: reserved(), ..position }
+            } else {
+                position
+            },
         ))
     };
     waiting.into_iter().filter_map(position).collect()
@@ -123,7 +134,10 @@ mod tests {
         let node = w.nodes("p")[0];
         let task = w.task_named("a1", "t").key;
         w.run(node, task);
-        assert_eq!(places(&w.cluster, pool, w.now, COUNTED_MAX), BTreeMap::from([(b1, 1), (a2, 2), (a3, 3)]));
+        assert_eq!(
+            places(&w.cluster, pool, w.now, COUNTED_MAX),
+            BTreeMap::from([(b1, 1), (a2, 2), (a3, 3)])
+        );
     }
 
     #[test]

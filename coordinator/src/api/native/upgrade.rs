@@ -1,4 +1,5 @@
-//! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the view of the cluster version. Signed like a Batch request.
+//! `/lote/upgrade/hold` and `/lote/upgrade/release`, and the view of the cluster version. Signed
+//! like a Batch request.
 
 use super::members::{Admin, change};
 use crate::api::batch::{For, Pages};
@@ -37,8 +38,8 @@ fn facts(cluster: &Cluster) -> CurrentVersion {
     }
 }
 
-/// The cluster version, whether it is held, the next version according to the coordinators' builds, and the coordinators that delay the
-/// upgrade.
+/// The cluster version, whether it is held, the next version according to the coordinators' builds,
+/// and the coordinators that delay the upgrade.
 pub fn shown(engine: &Engine, versions: &Versions) -> Version {
     let current = engine.read(facts);
     let (next, waits) = match versions.prospect() {
@@ -46,7 +47,8 @@ pub fn shown(engine: &Engine, versions: &Versions) -> Version {
         UpgradePlan::Held(to) | UpgradePlan::Raise { to, .. } => (Some(to), Vec::new()),
         UpgradePlan::Waits { to, until } => (Some(to), until),
     };
-    let name = |peer: &str| engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
+    let name =
+        |peer: &str| engine.read(|cluster| cluster.member(peer).map(|member| member.name.clone()));
     let waits = waits.iter().map(|(peer, supported)| Awaited {
         name: name(peer),
         peer: peer.clone(),

@@ -1,5 +1,5 @@
-//! `/lote/usage`: resource usage reports. `/lote/turns`: each user's recent usage, which decides the fair-share order. Signed like a Batch
-//! request.
+//! `/lote/usage`: resource usage reports. `/lote/turns`: each user's recent usage, which decides
+//! the fair-share order. Signed like a Batch request.
 
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
@@ -23,8 +23,8 @@ use std::time::Duration;
 
 /// Maximum number of lines in one response.
 const SHOWN_MAX: usize = 10_000;
-/// Maximum number of attempts to read a page of stored usage entries. A new page reaches the disk a moment after the cluster state lists
-/// it.
+/// Maximum number of attempts to read a page of stored usage entries. A new page reaches the disk a
+/// moment after the cluster state lists it.
 const PAGE_LOOKS: u32 = 200;
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -46,8 +46,12 @@ enum GroupBy {
 }
 
 impl GroupBy {
-    const ALL: [(&'static str, GroupBy); 4] =
-        [("person", GroupBy::Person), ("pool", GroupBy::Pool), ("job", GroupBy::Job), ("day", GroupBy::Day)];
+    const ALL: [(&'static str, GroupBy); 4] = [
+        ("person", GroupBy::Person),
+        ("pool", GroupBy::Pool),
+        ("job", GroupBy::Job),
+        ("day", GroupBy::Day),
+    ];
 
     fn as_str(self) -> &'static str {
         Self::ALL.iter().find(|(_, by)| *by == self).map_or("", |(name, _)| *name)
@@ -100,7 +104,9 @@ impl Sums {
     fn shown(self) -> (Vec<UsageLine>, usize) {
         let mut lines: Vec<(Key, Line)> = self.lines.into_iter().collect();
         if self.by != GroupBy::Day {
-            lines.sort_by_key(|(_, line)| Reverse((line.spent.core_us, line.spent.gpu_ms, line.spent.tasks)));
+            lines.sort_by_key(|(_, line)| {
+                Reverse((line.spent.core_us, line.spent.gpu_ms, line.spent.tasks))
+            });
         }
         let left = lines.len().saturating_sub(SHOWN_MAX);
         (lines.into_iter().take(SHOWN_MAX).map(shown).collect(), left)
@@ -146,19 +152,20 @@ impl UsageQuery {
         let wrong = |why: String| Error::new(Code::InvalidQueryParameterValue).because(why);
         let by = match self.by.as_str() {
             "" => GroupBy::Person,
-            by => GroupBy::ALL
-                .iter()
-                .find(|(name, _)| *name == by)
-                .map(|(_, by)| *by)
-                .ok_or_else(|| wrong(format!("`by={by}` is none of person, pool, job and day.")))?,
+            by => {
+                GroupBy::ALL.iter().find(|(name, _)| *name == by).map(|(_, by)| *by).ok_or_else(
+                    || wrong(format!("`by={by}` is none of person, pool, job and day.")),
+                )?
+            }
         };
         let first = today.first_kept();
         if self.since.is_empty() {
             return Ok((by, first));
         }
+        let time = Timestamp::parse(&self.since)
+            .or_else(|| Timestamp::parse(&format!("{}T00:00:00Z", self.since)));
         let time =
-            Timestamp::parse(&self.since).or_else(|| Timestamp::parse(&format!("{}T00:00:00Z", self.since)));
-        let time = time.ok_or_else(|| wrong(format!("`since={}` is no day as 2026-12-01.", self.since)))?;
+            time.ok_or_else(|| wrong(format!("`since={}` is no day as 2026-12-01.", self.since)))?;
         Ok((by, Day::of(time).max(first)))
     }
 }
@@ -194,8 +201,14 @@ fn sums(engine: &Engine, account: AccountId, by: GroupBy, since: Day) -> Result<
     Ok(sums)
 }
 
-/// Calls `show` for the in-memory entries and for those on stored pages. A page may also hold entries from before `since`.
-fn each(engine: &Engine, account: AccountId, since: Day, mut show: impl FnMut(Entry)) -> Result<(), String> {
+/// Calls `show` for the in-memory entries and for those on stored pages. A page may also hold
+/// entries from before `since`.
+fn each(
+    engine: &Engine,
+    account: AccountId,
+    since: Day,
+    mut show: impl FnMut(Entry),
+) -> Result<(), String> {
     let (open, pages) = engine.read(|cluster| cluster.spent_since(account, since));
     open.into_iter().for_each(&mut show);
     for number in pages {
@@ -310,10 +323,14 @@ mod tests {
             })
         );
         assert_eq!(sum(GroupBy::Pool, Day(0))[1]["pool"], "p1");
-        let days: Vec<Value> = sum(GroupBy::Day, Day(0)).iter().map(|line| line["day"].clone()).collect();
+        let days: Vec<Value> =
+            sum(GroupBy::Day, Day(0)).iter().map(|line| line["day"].clone()).collect();
         assert_eq!(days, ["2024-10-05", "2024-10-04"]);
         let job = &sum(GroupBy::Job, Day(20_001))[0];
-        assert_eq!((&job["job"], &job["number"], &job["person"]), (&json!("j6"), &json!(6), &json!("anna")));
+        assert_eq!(
+            (&job["job"], &job["number"], &job["person"]),
+            (&json!("j6"), &json!(6), &json!("anna"))
+        );
     }
 
     /// With `LOTE_SLOW=1`, sums a million entries.
@@ -332,7 +349,8 @@ mod tests {
             let entries = codec::encode(ROW_VERSION, &Page(entries)).unwrap();
             store.write(&[(keys::spent_entries(ACCOUNT, page).to_vec(), Some(entries))]).unwrap();
         }
-        let (engine, _queue) = Engine::new(Cluster::load(rows.into_iter()).unwrap(), Arc::new(store));
+        let (engine, _queue) =
+            Engine::new(Cluster::load(rows.into_iter()).unwrap(), Arc::new(store));
         for by in GroupBy::ALL.map(|(_, by)| by) {
             let began = clock::monotonic();
             let all = sums(&engine, ACCOUNT, by, Day(0)).unwrap();
@@ -347,8 +365,9 @@ mod tests {
     #[test]
     fn what_is_asked_for_is_checked() {
         let today = Day(20_000);
-        let read =
-            |by: &str, since: &str| UsageQuery { by: by.to_owned(), since: since.to_owned() }.read(today);
+        let read = |by: &str, since: &str| {
+            UsageQuery { by: by.to_owned(), since: since.to_owned() }.read(today)
+        };
         assert_eq!(read("", "").unwrap(), (GroupBy::Person, Day(19_600)));
         for since in ["2024-10-01", "2024-10-01T12:00:00Z"] {
             assert_eq!(read("day", since).unwrap(), (GroupBy::Day, Day(19_997)), "{since}");

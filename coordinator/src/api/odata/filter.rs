@@ -6,8 +6,9 @@
 //! op := eq|ne|gt|ge|lt|le ; literal := 'string' | integer | true | false | DateTime'…'
 //! ```
 //!
-//! Each list has a table of its filterable members and their operators ([`Field`]). Filters come from the network: length, depth and number
-//! of comparisons are bounded. For an absent member, `eq` is always false and `ne` is always true.
+//! Each list has a table of its filterable members and their operators ([`Field`]). Filters come
+//! from the network: length, depth and number of comparisons are bounded. For an absent member,
+//! `eq` is always false and `ne` is always true.
 
 use lote_shared::model::Timestamp;
 use std::cmp::Ordering;
@@ -104,7 +105,10 @@ impl Operator {
             ("lt", Operator::Lt),
             ("le", Operator::Le),
         ];
-        WORDS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word)).map(|(_, operator)| *operator)
+        WORDS
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(word))
+            .map(|(_, operator)| *operator)
     }
 
     fn holds(self, ordering: Option<Ordering>) -> bool {
@@ -179,7 +183,8 @@ impl Filter {
             let what = format!("the filter has more than {LENGTH_MAX} characters");
             return Err(Error { what, position: LENGTH_MAX });
         }
-        let mut parser = Parser { tokens: tokens(text)?, next: 0, end: text.len(), fields, comparisons: 0 };
+        let mut parser =
+            Parser { tokens: tokens(text)?, next: 0, end: text.len(), fields, comparisons: 0 };
         let expression = parser.or(0)?;
         match parser.peek() {
             None => Ok(Filter(expression)),
@@ -205,7 +210,8 @@ impl Filter {
         holds(&self.0, member)
     }
 
-    /// If the filter restricts this member with `eq`, returns the only values that can pass, in lower case.
+    /// If the filter restricts this member with `eq`, returns the only values that can pass, in
+    /// lower case.
     pub fn pinned(&self, path: &str) -> Option<BTreeSet<String>> {
         fn pinned(expression: &Expression, path: &str) -> Option<BTreeSet<String>> {
             match expression {
@@ -214,7 +220,8 @@ impl Filter {
                 }
                 Expression::And(all) => all.iter().find_map(|inner| pinned(inner, path)),
                 Expression::Or(any) => {
-                    let sets: Option<Vec<_>> = any.iter().map(|inner| pinned(inner, path)).collect();
+                    let sets: Option<Vec<_>> =
+                        any.iter().map(|inner| pinned(inner, path)).collect();
                     Some(sets?.into_iter().flatten().collect())
                 }
                 _ => None,
@@ -257,9 +264,16 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
                 let mut content = String::new();
                 loop {
                     match rest.next() {
-                        None => return Err(Error { what: "a quoted text has no end".into(), position: at }),
+                        None => {
+                            return Err(Error {
+                                what: "a quoted text has no end".into(),
+                                position: at,
+                            });
+                        }
                         // A doubled quote inside a string stands for one quote.
-                        Some((_, '\'')) if rest.next_if(|(_, c)| *c == '\'').is_some() => content.push('\''),
+                        Some((_, '\'')) if rest.next_if(|(_, c)| *c == '\'').is_some() => {
+                            content.push('\'')
+                        }
                         Some((_, '\'')) => break,
                         Some((_, c)) => content.push(c),
                     }
@@ -268,7 +282,9 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
             }
             first => {
                 let mut word = String::from(first);
-                while let Some((_, c)) = rest.next_if(|(_, c)| !c.is_whitespace() && !"(),'".contains(*c)) {
+                while let Some((_, c)) =
+                    rest.next_if(|(_, c)| !c.is_whitespace() && !"(),'".contains(*c))
+                {
                     word.push(c);
                 }
                 Token::Word(word)
@@ -279,8 +295,13 @@ fn tokens(text: &str) -> Result<Vec<(Token, usize)>, Error> {
     Ok(tokens)
 }
 
-/// Makes a token from a quoted string: a time literal if the string directly follows `DateTime`, otherwise a text literal.
-fn time_or_text(tokens: &mut Vec<(Token, usize)>, content: String, at: usize) -> Result<Token, Error> {
+/// Makes a token from a quoted string: a time literal if the string directly follows `DateTime`,
+/// otherwise a text literal.
+fn time_or_text(
+    tokens: &mut Vec<(Token, usize)>,
+    content: String,
+    at: usize,
+) -> Result<Token, Error> {
     const PREFIX: &str = "datetime";
     let is_time = matches!(tokens.last(), Some((Token::Word(word), start))
         if word.eq_ignore_ascii_case(PREFIX) && start + PREFIX.len() == at);
@@ -323,7 +344,8 @@ impl Parser<'_> {
     }
 
     fn take_keyword(&mut self, keyword: &str) -> bool {
-        let found = matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case(keyword));
+        let found =
+            matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case(keyword));
         self.next += usize::from(found);
         found
     }
@@ -358,7 +380,10 @@ impl Parser<'_> {
         }
         self.comparisons += 1;
         if self.comparisons > COMPARISONS_MAX {
-            return Err(Error { what: format!("more than {COMPARISONS_MAX} comparisons"), position: begin });
+            return Err(Error {
+                what: format!("more than {COMPARISONS_MAX} comparisons"),
+                position: begin,
+            });
         }
         let prefixed = matches!(self.peek(), Some(Token::Word(word)) if word.eq_ignore_ascii_case("startswith"))
             && matches!(self.tokens.get(self.next + 1), Some((Token::Open, _)));
@@ -422,8 +447,12 @@ impl Parser<'_> {
         let literal = match self.peek() {
             Some(Token::Text(text)) => Some(Literal::Text(text.clone())),
             Some(Token::Time(time)) => Some(Literal::Time(*time)),
-            Some(Token::Word(word)) if word.eq_ignore_ascii_case("true") => Some(Literal::Boolean(true)),
-            Some(Token::Word(word)) if word.eq_ignore_ascii_case("false") => Some(Literal::Boolean(false)),
+            Some(Token::Word(word)) if word.eq_ignore_ascii_case("true") => {
+                Some(Literal::Boolean(true))
+            }
+            Some(Token::Word(word)) if word.eq_ignore_ascii_case("false") => {
+                Some(Literal::Boolean(false))
+            }
             Some(Token::Word(word)) => word.parse().ok().map(Literal::Number),
             _ => None,
         };

@@ -1,5 +1,5 @@
-//! Pagination: encodes the position after the last item shown, as an opaque `$skiptoken`, inside an absolute link that repeats every
-//! parameter of the request (`batch-wire.md` §8).
+//! Pagination: encodes the position after the last item shown, as an opaque `$skiptoken`, inside an
+//! absolute link that repeats every parameter of the request (`batch-wire.md` §8).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +13,8 @@ const VALUE: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').
 /// In parameter names, `$` also stays unencoded.
 const NAME: AsciiSet = VALUE.remove(b'$');
 
-/// Encodes a position as a base64url token, which survives clients that decode and re-encode the URL.
+/// Encodes a position as a base64url token, which survives clients that decode and re-encode the
+/// URL.
 pub fn token(position: &str) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
@@ -27,7 +28,8 @@ pub fn position(token: &str) -> Option<String> {
     String::from_utf8(bytes).ok().filter(|text| text.len() <= POSITION_MAX)
 }
 
-/// Builds the link to the page that follows `after`. `address` is the scheme, host, port and raw path; `query` is the request's query.
+/// Builds the link to the page that follows `after`. `address` is the scheme, host, port and raw
+/// path; `query` is the request's query.
 pub fn next_link(address: &str, query: &[(String, String)], after: &str) -> String {
     let mut link = address.to_owned();
     let kept = query.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("$skiptoken"));
@@ -48,7 +50,8 @@ mod tests {
 
     #[test]
     fn links_repeat_every_parameter_and_replace_the_token() {
-        let query = query_pairs("api-version=1&$filter=state%20eq%20'a'&$skiptoken=old&maxresults=2");
+        let query =
+            query_pairs("api-version=1&$filter=state%20eq%20'a'&$skiptoken=old&maxresults=2");
         let link = next_link("http://h:1/jobs", &query, "job/é?");
         assert!(
             link.starts_with(

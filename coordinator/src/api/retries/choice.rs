@@ -1,4 +1,5 @@
-//! Finds the tasks to retry, and the users they ran as. A job may have a million tasks, so the state is read in short batches.
+//! Finds the tasks to retry, and the users they ran as. A job may have a million tasks, so the
+//! state is read in short batches.
 
 use crate::api::batch::errors::{Code, Error};
 use crate::engine::Engine;
@@ -6,7 +7,8 @@ use crate::state::command::SteppedRange;
 use crate::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
 use lote_api::retry::Which;
 use lote_shared::model::{
-    FailureInfo, JobKey, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState, UserIdentity,
+    FailureInfo, JobKey, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState,
+    UserIdentity,
 };
 use lote_shared::spec::{TaskSpec, Until};
 use lote_shared::versions::process::TEXT_VARIABLE;
@@ -14,7 +16,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;
 
-/// If more than this many consecutive tasks of an array are retried, they form a new array, whose spec is stored once.
+/// If more than this many consecutive tasks of an array are retried, they form a new array, whose
+/// spec is stored once.
 const FEW_MAX: usize = 100;
 /// Maximum number of commands shown per person.
 const SHOWN_MAX: usize = 10;
@@ -24,7 +27,8 @@ const READ_AT_ONCE: usize = 200;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Wanted<'a> {
     Asked(&'a Which),
-    /// Selects the tasks of this run (the job's latest) that were skipped because a dependency failed.
+    /// Selects the tasks of this run (the job's latest) that were skipped because a dependency
+    /// failed.
     Skipped(&'a JobRecord),
     /// Selects every task, even one that still runs.
     All,
@@ -33,7 +37,8 @@ pub(super) enum Wanted<'a> {
 /// A task that runs again.
 #[derive(Debug)]
 pub(super) struct Chosen {
-    /// The task as it was last submitted. Copy this spec and not a retry's spec, because another person may have created the retry.
+    /// The task as it was last submitted. Copy this spec and not a retry's spec, because another
+    /// person may have created the retry.
     pub key: TaskKey,
     pub id: TaskId,
     constraints: TaskConstraints,
@@ -60,7 +65,9 @@ pub(super) struct Commands {
 impl fmt::Display for Commands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let more = self.has_more.then_some("… and more");
-        f.write_str(&self.shown.iter().map(String::as_str).chain(more).collect::<Vec<_>>().join("\n"))
+        f.write_str(
+            &self.shown.iter().map(String::as_str).chain(more).collect::<Vec<_>>().join("\n"),
+        )
     }
 }
 
@@ -103,22 +110,32 @@ impl Choice {
 
     fn note(&mut self, spec: &TaskSpec) {
         // Also check the environment variable in which earlier releases stored a task's script.
-        let in_variable =
-            || spec.environment.iter().find(|setting| setting.name == TEXT_VARIABLE).map(|text| &text.value);
-        let text = spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
+        let in_variable = || {
+            spec.environment
+                .iter()
+                .find(|setting| setting.name == TEXT_VARIABLE)
+                .map(|text| &text.value)
+        };
+        let text =
+            spec.process.as_ref().and_then(|process| process.text.as_ref()).or_else(in_variable);
         self.has_text |= text.is_some();
-        let (UserIdentity::Person(person), false) = (&spec.user_identity, spec.is_person_optional) else {
+        let (UserIdentity::Person(person), false) = (&spec.user_identity, spec.is_person_optional)
+        else {
             return;
         };
         if !self.people.iter().any(|(known, _)| known.user == person.user) {
             self.people.push(((**person).clone(), Commands::default()));
         }
-        let Some((_, commands)) = self.people.iter_mut().find(|(known, _)| known.user == person.user) else {
+        let Some((_, commands)) =
+            self.people.iter_mut().find(|(known, _)| known.user == person.user)
+        else {
             return;
         };
         // Keep the command's lines unchanged, because the user has to review them.
-        let command =
-            text.map_or_else(|| spec.command_line.clone(), |text| format!("{}\n{text}", spec.command_line));
+        let command = text.map_or_else(
+            || spec.command_line.clone(),
+            |text| format!("{}\n{text}", spec.command_line),
+        );
         if commands.shown.len() < SHOWN_MAX {
             commands.shown.insert(command);
         } else {
@@ -133,7 +150,8 @@ fn has_failed(task: &TaskRecord) -> bool {
 
 /// Whether the task has ended, or its job will never start it.
 fn is_over(cluster: &Cluster, task: &TaskRecord) -> bool {
-    task.state() == TaskState::Completed || cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err())
+    task.state() == TaskState::Completed
+        || cluster.job(task.job).is_none_or(|job| job.takes_tasks().is_err())
 }
 
 fn chosen(cluster: &Cluster, task: &TaskRecord) -> Chosen {
@@ -152,23 +170,28 @@ fn submitted<'a>(cluster: &'a Cluster, job: &JobRecord, id: &TaskId) -> Option<&
     super::parts(cluster, job.key).rev().find_map(|part| cluster.task_by_id(part.key, id))
 }
 
-async fn named(engine: &Engine, job: &JobRecord, part: JobKey, ids: &[String]) -> Result<Vec<Chosen>, Error> {
+async fn named(
+    engine: &Engine,
+    job: &JobRecord,
+    part: JobKey,
+    ids: &[String],
+) -> Result<Vec<Chosen>, Error> {
     let mut tasks = Vec::new();
     for some in ids.chunks(READ_AT_ONCE) {
         engine.read(|cluster| {
             for id in some {
                 let task = TaskId::new(id).ok().and_then(|id| submitted(cluster, job, &id));
                 let missing = || {
-                    Error::new(Code::TaskNotFound).because(format!("the job {} has no task `{id}`", job.id))
+                    Error::new(Code::TaskNotFound)
+                        .because(format!("the job {} has no task `{id}`", job.id))
                 };
                 let task = task.ok_or_else(missing)?;
                 if task.job != part {
                     continue;
                 }
                 if !is_over(cluster, cluster.latest_of(job.first_run(), task)) {
-                    return Err(
-                        Error::new(Code::TaskNotCompleted).because(format!("task {id} has not ended yet"))
-                    );
+                    return Err(Error::new(Code::TaskNotCompleted)
+                        .because(format!("task {id} has not ended yet")));
                 }
                 tasks.push(chosen(cluster, task));
             }
@@ -179,16 +202,24 @@ async fn named(engine: &Engine, job: &JobRecord, part: JobKey, ids: &[String]) -
     Ok(tasks)
 }
 
-async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted<'_>) -> Vec<Chosen> {
+async fn matching(
+    engine: &Engine,
+    job: &JobRecord,
+    part: JobKey,
+    wanted: Wanted<'_>,
+) -> Vec<Chosen> {
     let is_wanted = |cluster: &Cluster, task: &TaskRecord| {
         let never_ran = task.state() != TaskState::Completed && is_over(cluster, task);
         match wanted {
-            Wanted::Asked(Which::Group(group)) => cluster.failure_group_in(job.key, task) == Some(*group),
+            Wanted::Asked(Which::Group(group)) => {
+                cluster.failure_group_in(job.key, task) == Some(*group)
+            }
             Wanted::All => true,
             Wanted::Asked(_) => has_failed(task) || never_ran,
             Wanted::Skipped(run) if never_ran => run.is_skipped() && task.job == run.key,
             Wanted::Skipped(run) => {
-                // Leave out a task whose matching task in a dependency is still failed: the dependent task would be skipped again at once.
+                // Leave out a task whose matching task in a dependency is still failed: the
+                // dependent task would be skipped again at once.
                 let mut each = run
                     .spec
                     .start
@@ -228,7 +259,8 @@ async fn matching(engine: &Engine, job: &JobRecord, part: JobKey, wanted: Wanted
 fn pieces(tasks: &[Chosen]) -> Vec<Piece> {
     let are_neighbours = |one: &Chosen, next: &Chosen| {
         one.array.is_some()
-            && (one.array, one.key.next(), one.constraints) == (next.array, next.key, next.constraints)
+            && (one.array, one.key.next(), one.constraints)
+                == (next.array, next.key, next.constraints)
     };
     let number = |task: &Chosen| task.id.as_str().parse::<u32>().ok();
     let array = |some: &[Chosen]| {

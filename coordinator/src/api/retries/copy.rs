@@ -1,4 +1,5 @@
-//! Builds the specs of a retry by cloning the stored specs, so this file names only the fields that differ.
+//! Builds the specs of a retry by cloning the stored specs, so this file names only the fields that
+//! differ.
 
 use super::Retrier;
 use super::choice::{Choice, Piece, Wanted};
@@ -9,11 +10,13 @@ use crate::api::native::{needs, people};
 use crate::state::command::{TaskAdd, TaskArray};
 use crate::state::{ClusterVersion, JobRecord};
 use lote_shared::model::{
-    AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource, TaskId,
-    TaskIdRange, TaskKey, Terminal, UserIdentity,
+    AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
+    TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
 use lote_shared::spec::folder::Snapshot;
-use lote_shared::spec::{Hold, IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until};
+use lote_shared::spec::{
+    Hold, IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until,
+};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -51,16 +54,18 @@ impl<'a> Copier<'a> {
         }
 
         let labels = needs::labels(&request.needs, &spec);
-        if let Some(patch) =
-            api.engine.read(|cluster| needs::size_patch(cluster, self.old.account, &spec, &labels))?
+        if let Some(patch) = api
+            .engine
+            .read(|cluster| needs::size_patch(cluster, self.old.account, &spec, &labels))?
         {
             spec = spec.patched(&patch);
         }
 
-        // If tasks run as the caller, no other person may own the job, because an owner can start the job's tasks.
+        // If tasks run as the caller, no other person may own the job, because an owner can start
+        // the job's tasks.
         let runs_as = person.filter(|_| !self.choice.people.is_empty());
-        let runs_as =
-            runs_as.map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
+        let runs_as = runs_as
+            .map(|person| api.engine.read(|cluster| cluster.as_owner(&person.name, person.user)));
         if !is_part || (runs_as.is_some() && runs_as != spec.owner()) {
             spec.set_owner(None);
         }
@@ -79,34 +84,48 @@ impl<'a> Copier<'a> {
         Ok(spec)
     }
 
-    /// Returns the retry's folder snapshot. Only the snapshot's owner may reuse it, because results are written into the owner's folder.
+    /// Returns the retry's folder snapshot. Only the snapshot's owner may reuse it, because results
+    /// are written into the owner's folder.
     fn snapshot(&self, old: Snapshot, new: &JobSpec) -> Result<Snapshot, Error> {
         let Retrier { request, person, .. } = self.retrier;
-        let is_same_user =
-            old.person.as_ref().is_none_or(|old| person.is_some_and(|person| person.user == old.user));
+        let is_same_user = old
+            .person
+            .as_ref()
+            .is_none_or(|old| person.is_some_and(|person| person.user == old.user));
         let wanted = request.snapshot.clone().unwrap_or_else(|| old.clone());
-        if !is_same_user || new.owner() != self.old.spec.owner() || wanted.folder.path != old.folder.path {
-            let why =
-                "The job runs in a snapshot of its submitter's folder, so only that user can run it again.";
+        if !is_same_user
+            || new.owner() != self.old.spec.owner()
+            || wanted.folder.path != old.folder.path
+        {
+            let why = "The job runs in a snapshot of its submitter's folder, so only that user \
+                       can run it again.";
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(why));
         }
         Ok(Snapshot { person: old.person.and(person.cloned()), sync: old.sync, ..wanted })
     }
 
-    /// A skipped job keeps its unmet start conditions. Any other retry starts now, and keeps only its task-by-task dependencies.
+    /// A skipped job keeps its unmet start conditions. Any other retry starts now, and keeps only
+    /// its task-by-task dependencies.
     fn conditions(&self, wanted: Wanted<'_>) -> Option<Box<StartConditions>> {
-        let by_number = |on: &JobDependency| match on.found.filter(|_| on.on != OtherJob::Singleton) {
+        let by_number = |on: &JobDependency| match on.found.filter(|_| on.on != OtherJob::Singleton)
+        {
             Some(job) => JobDependency { on: OtherJob::Number(job), ..on.clone() },
             None => on.clone(),
         };
         let is_there = |on: &&JobDependency| {
-            self.retrier.api.engine.read(|cluster| on.found.and_then(|job| cluster.job(job)).is_some())
+            self.retrier
+                .api
+                .engine
+                .read(|cluster| on.found.and_then(|job| cluster.job(job)).is_some())
         };
         match wanted {
             Wanted::Skipped(run) => {
                 let start = run.spec.start.as_deref()?;
-                // If any one dependency is enough (`after_any`), drop the dependencies on deleted jobs.
-                let unmet = start.unmet().filter(|on| !start.after_any || on.found.is_none() || is_there(on));
+                // If any one dependency is enough (`after_any`), drop the dependencies on deleted
+                // jobs.
+                let unmet = start
+                    .unmet()
+                    .filter(|on| !start.after_any || on.found.is_none() || is_there(on));
                 StartConditions {
                     after: unmet.map(by_number).collect(),
                     if_never: IfNever::Refuse,
@@ -123,13 +142,17 @@ impl<'a> Copier<'a> {
                     .unmet()
                     .filter(|on| on.until == Until::Each)
                     .filter(is_there);
-                StartConditions { after: each.map(by_number).collect(), ..StartConditions::default() }
-                    .for_spec()
+                StartConditions {
+                    after: each.map(by_number).collect(),
+                    ..StartConditions::default()
+                }
+                .for_spec()
             }
         }
     }
 
-    /// Edits the variable that tells tasks how the job's dependencies ended: removes the jobs that the new job waits for again.
+    /// Edits the variable that tells tasks how the job's dependencies ended: removes the jobs that
+    /// the new job waits for again.
     fn forget_outcomes(&self, spec: &mut JobSpec) {
         let unmet = self.old.spec.start.iter().flat_map(|start| start.unmet());
         let ids: Vec<&str> = unmet
@@ -139,7 +162,8 @@ impl<'a> Copier<'a> {
             if setting.name != AFTER_VARIABLE {
                 return true;
             }
-            let stays = |line: &&str| line.split_once(": ").is_none_or(|(id, _)| !ids.contains(&id));
+            let stays =
+                |line: &&str| line.split_once(": ").is_none_or(|(id, _)| !ids.contains(&id));
             setting.value = setting.value.lines().filter(stays).collect::<Vec<_>>().join("\n");
             !setting.value.is_empty()
         });
@@ -158,7 +182,8 @@ impl<'a> Copier<'a> {
     pub fn singles(&self) -> impl Iterator<Item = Result<TaskAdd, Error>> {
         self.choice.pieces.iter().filter_map(move |piece| {
             let Piece::One(key) = *piece else { return None };
-            let spec = self.retrier.api.engine.task_spec(self.old.account, key).map_err(Error::from);
+            let spec =
+                self.retrier.api.engine.task_spec(self.old.account, key).map_err(Error::from);
             Some(spec.and_then(|spec| self.task(key, spec.ok_or(Code::TaskNotFound)?)))
         })
     }
@@ -167,9 +192,15 @@ impl<'a> Copier<'a> {
         let mut arrays = Vec::new();
         for piece in &self.choice.pieces {
             let Piece::Array(key, numbers) = *piece else { continue };
-            let template =
-                self.retrier.api.engine.read(|cluster| Some(cluster.array_of(key)?.1.task.spec.clone()));
-            arrays.push(TaskArray { numbers, task: self.task(key, template.ok_or(Code::TaskNotFound)?)? });
+            let template = self
+                .retrier
+                .api
+                .engine
+                .read(|cluster| Some(cluster.array_of(key)?.1.task.spec.clone()));
+            arrays.push(TaskArray {
+                numbers,
+                task: self.task(key, template.ok_or(Code::TaskNotFound)?)?,
+            });
         }
         Ok(arrays)
     }
@@ -178,7 +209,11 @@ impl<'a> Copier<'a> {
         let Retrier { api, who, request, person, .. } = self.retrier;
         let stored = api.engine.read(|cluster| {
             let task = cluster.task(key)?;
-            Some((task.slots, task.constraints, cluster.task_ties(task).map(|ties| (**ties).clone())))
+            Some((
+                task.slots,
+                task.constraints,
+                cluster.task_ties(task).map(|ties| (**ties).clone()),
+            ))
         });
         let (slots, limits, ties) = stored.ok_or(Code::TaskNotFound)?;
         let mut task = TaskAdd {
@@ -193,8 +228,10 @@ impl<'a> Copier<'a> {
         // Remove the terminal setting: no terminal is connected to a retry.
         task.spec.others.set(Terminal::MEMBER, Value::Null);
         if let UserIdentity::Person(stored) = &task.spec.user_identity {
-            // `check_authors` skips tasks with `is_person_optional`, so such a task must not run as any user but its author.
-            let person = person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
+            // `check_authors` skips tasks with `is_person_optional`, so such a task must not run as
+            // any user but its author.
+            let person =
+                person.filter(|person| !task.spec.is_person_optional || person.user == stored.user);
             task.spec.user_identity = UserIdentity::default();
             person.map_or(Ok(()), |person| people::run_as(&mut task, person, who))?;
         }
@@ -213,8 +250,11 @@ impl<'a> Copier<'a> {
                     container.clone_from(&files.container);
                 }
             }
-            if let Some(process) =
-                task.spec.process.as_mut().filter(|process| process.sums.is_some() && files.sums.is_some())
+            if let Some(process) = task
+                .spec
+                .process
+                .as_mut()
+                .filter(|process| process.sums.is_some() && files.sums.is_some())
             {
                 process.sums.clone_from(&files.sums);
                 process.check().map_err(|why| Error::property("files", "", why))?;
@@ -239,7 +279,8 @@ impl FromIterator<TaskId> for Ids {
 }
 
 impl Ids {
-    /// Keeps only the dependencies that are retried too. The other dependencies are not in the new job, so a task cannot wait for them.
+    /// Keeps only the dependencies that are retried too. The other dependencies are not in the new
+    /// job, so a task cannot wait for them.
     fn among(&self, on: &DependsOn) -> DependsOn {
         let mut ranges: Vec<TaskIdRange> = Vec::new();
         for range in on.ranges.iter().filter(|range| range.start <= range.end) {
@@ -250,7 +291,10 @@ impl Ids {
                 }
             }
         }
-        DependsOn { ids: on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(), ranges }
+        DependsOn {
+            ids: on.ids.iter().filter(|id| self.ids.contains(*id)).cloned().collect(),
+            ranges,
+        }
     }
 }
 
@@ -261,10 +305,14 @@ mod tests {
     #[test]
     fn tasks_that_run_again_wait_only_for_each_other() {
         let ids = |ids: &[&str]| ids.iter().map(|id| TaskId::new(id).unwrap()).collect::<Vec<_>>();
-        let ranges =
-            |ends: &[(i32, i32)]| ends.iter().map(|&(start, end)| TaskIdRange { start, end }).collect();
+        let ranges = |ends: &[(i32, i32)]| {
+            ends.iter().map(|&(start, end)| TaskIdRange { start, end }).collect()
+        };
         let again: Ids = ids(&["1", "2", "4", "b"]).into_iter().collect();
         let before = DependsOn { ids: ids(&["a", "B"]), ranges: ranges(&[(0, 9), (9, 3)]) };
-        assert_eq!(again.among(&before), DependsOn { ids: ids(&["b"]), ranges: ranges(&[(1, 2), (4, 4)]) });
+        assert_eq!(
+            again.among(&before),
+            DependsOn { ids: ids(&["b"]), ranges: ranges(&[(1, 2), (4, 4)]) }
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! A retry notifies as its job did: the job that reported the first end runs again, after the retry.
+//! A retry notifies as its job did: the job that reported the first end runs again, after the
+//! retry.
 
 use super::Retrier;
 use super::choice::{Choice, Wanted};
@@ -17,7 +18,8 @@ impl Retrier<'_> {
     /// Arranges the notification for `retry`, a new job that runs tasks of `job`.
     pub(super) async fn notify_again(&self, job: &JobRecord, retry: &JobId) -> Result<(), Error> {
         let engine = &self.api.engine;
-        let Some(notifier) = engine.read(|cluster| self.notifier_to_repeat(cluster, job).cloned()) else {
+        let Some(notifier) = engine.read(|cluster| self.notifier_to_repeat(cluster, job).cloned())
+        else {
             return Ok(());
         };
 
@@ -45,7 +47,11 @@ impl Retrier<'_> {
         retrier.create(&notifier, spec, &copier).await
     }
 
-    fn notifier_to_repeat<'a>(&self, cluster: &'a Cluster, job: &JobRecord) -> Option<&'a JobRecord> {
+    fn notifier_to_repeat<'a>(
+        &self,
+        cluster: &'a Cluster,
+        job: &JobRecord,
+    ) -> Option<&'a JobRecord> {
         let submitted = if job.spec.is_resumed { job } else { cluster.job(job.first_run())? };
         let id = JobId::new(&Notification::id(submitted.id.as_str())).ok()?;
         let notifier = cluster.job_by_id(job.account, &id)?;
@@ -57,7 +63,8 @@ impl Retrier<'_> {
             && notifier.spec.metadata.iter().any(|item| item.name == NOTIFY_METADATA);
         // A notification that still waits for the job also waits for its retries.
         let run = cluster.current_run(notifier);
-        let covers_retry = self.belongs && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
+        let covers_retry =
+            self.belongs && run.takes_tasks().is_ok() && !cluster.awaited_jobs(run).is_empty();
         // The address is its owner's secret, even if the job is shared.
         let is_allowed = may(self.who, Right::Change, owner.as_ref(), false);
         (is_of_job && is_allowed && !covers_retry).then_some(notifier)

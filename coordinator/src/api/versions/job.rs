@@ -1,12 +1,13 @@
-//! Converts a Slurm job to the format that release 8974e15 shows in the Azure Batch API and in `lote job list --output json`.
+//! Converts a Slurm job to the format that release 8974e15 shows in the Azure Batch API and in
+//! `lote job list --output json`.
 
 use crate::engine::Engine;
 use crate::state::JobRecord;
 use lote_shared::spec::JobSpec;
 use lote_shared::versions::slurm::{METADATA, metadata_item};
 
-/// The spec with the job's options in its metadata, and with the variables that its only task holds. `None` if the stored spec already has
-/// this form.
+/// The spec with the job's options in its metadata, and with the variables that its only task
+/// holds. `None` if the stored spec already has this form.
 pub fn as_released(engine: &Engine, job: &JobRecord) -> Option<JobSpec> {
     let order = job.spec.slurm.as_ref().and_then(|_| job.spec.slurm_order())?;
     let mut spec = JobSpec::clone(&job.spec);

@@ -11,9 +11,11 @@ use lote_shared::model::JobState;
 use lote_shared::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
 
-/// Number of jobs after which the response is truncated, at the end of an internal page. `/lote/queue` itself is not paginated.
+/// Number of jobs after which the response is truncated, at the end of an internal page.
+/// `/lote/queue` itself is not paginated.
 const JOBS_MAX: usize = 20_000;
-/// Number of tasks after which ended array tasks are left out. The response is truncated at twice this number.
+/// Number of tasks after which ended array tasks are left out. The response is truncated at twice
+/// this number.
 const TASKS_MAX: usize = 100_000;
 
 /// Registers the route; call this before any catch-all service is registered.
@@ -51,8 +53,9 @@ async fn whole_queue(
     api: web::Data<BatchApi>,
 ) -> HttpResponse {
     let QueueQuery { numbers, ids, owner, name, open, since, used } = wanted.into_inner();
-    let words =
-        |text: &str| text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>();
+    let words = |text: &str| {
+        text.split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+    };
     let filter = JobFilter {
         // An entry that is not a number matches no job.
         numbers: words(&numbers).iter().map(|number| number.parse().unwrap_or(u64::MAX)).collect(),
@@ -97,15 +100,16 @@ async fn whole_queue(
     })
 }
 
-/// Converts a job to the release's format. In that release, a job with a begin time was held, and `startsAt` was that time and never an
-/// estimate.
+/// Converts a job to the release's format. In that release, a job with a begin time was held, and
+/// `startsAt` was that time and never an estimate.
 fn as_released(mut job: JobView) -> JobView {
     let is_disabled = matches!(job.state, JobState::Disabled | JobState::Disabling);
     job.starts_at = job.start.not_before.map(|at| at.0);
     if is_disabled && job.starts_at.is_some() && job.after.is_empty() {
         job.standing = JobStatus::Disabled;
     }
-    job.metadata.extend(job.slurm.take().as_ref().map(metadata_item).map(|item| (item.name, item.value)));
+    job.metadata
+        .extend(job.slurm.take().as_ref().map(metadata_item).map(|item| (item.name, item.value)));
     for range in &mut job.waiting {
         range.why = match range.why {
             WaitCause::HeldByCluster => WaitCause::Held,

@@ -5,7 +5,8 @@ use crate::auth::{encode_signature, sign};
 use actix_web::http::header::{HeaderName, HeaderValue};
 use base64::Engine as _;
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4vMDEyMzQ1Njc4OTo7PD0+Pw==";
+const KEY: &str =
+    "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4vMDEyMzQ1Njc4OTo7PD0+Pw==";
 const DATE: &str = "Tue, 15 Jul 2025 12:00:00 GMT";
 
 fn key() -> Vec<u8> {
@@ -48,7 +49,8 @@ fn worked_examples() {
     let new_json = "application/json; odata=minimalmetadata";
     check(
         "GET",
-        "/jobs/job1/tasks?api-version=2024-02-01.19.0&$filter=state%20eq%20%27active%27&$select=id%2Cstate&maxresults=10&timeout=30",
+        "/jobs/job1/tasks?api-version=2024-02-01.19.0&$filter=state%20eq%20%27active%27&\
+         $select=id%2Cstate&maxresults=10&timeout=30",
         "lZ4g0X5NCh7P//wOmhnAtjc7E673OeSDiKh2biqKRKY=",
         &[],
     );
@@ -66,7 +68,8 @@ fn worked_examples() {
     );
     check(
         "GET",
-        "/jobs/job1/tasks?api-version=2025-06-01&timeOut=30&maxresults=10&$filter=state%20eq%20%27active%27&$select=id,state",
+        "/jobs/job1/tasks?api-version=2025-06-01&timeOut=30&maxresults=10&$filter=state%20eq%20%\
+         27active%27&$select=id,state",
         "iHDR/FHCq+P3N6hNWddNVX6Sa1zmZvG4tgxYWob7zi8=",
         &[],
     );
@@ -93,12 +96,14 @@ fn worked_examples() {
 #[test]
 fn the_first_example_is_written_down_as_documented() {
     let headers = headers(&[("ocp-date", DATE)]);
-    let query = "api-version=2024-02-01.19.0&$filter=state%20eq%20%27active%27&$select=id%2Cstate&maxresults=10&timeout=30";
+    let query = "api-version=2024-02-01.19.0&$filter=state%20eq%20%27active%27&$select=id%2Cstate&\
+                 maxresults=10&timeout=30";
     let request = Request { method: "GET", path: "/jobs/job1/tasks", query, headers: &headers };
     assert_eq!(
         string_to_sign(&request, &Form::first(&request, "contosobatch")),
-        "GET\n\n\n\n\n\n\n\n\n\n\n\nocp-date:Tue, 15 Jul 2025 12:00:00 GMT\n/contosobatch/jobs/job1/tasks\n\
-         $filter:state eq 'active'\n$select:id,state\napi-version:2024-02-01.19.0\nmaxresults:10\ntimeout:30"
+        "GET\n\n\n\n\n\n\n\n\n\n\n\nocp-date:Tue, 15 Jul 2025 12:00:00 \
+         GMT\n/contosobatch/jobs/job1/tasks\n$filter:state eq \
+         'active'\n$select:id,state\napi-version:2024-02-01.19.0\nmaxresults:10\ntimeout:30"
     );
 }
 
@@ -119,12 +124,19 @@ fn signed_as(
 
 #[test]
 fn forms_of_other_clients() {
-    let head =
-        |method: &str, length: &str| format!("{method}\n\n\n{length}\n\n\n\n\n\n\n\n\nocp-date:{DATE}\n");
+    let head = |method: &str, length: &str| {
+        format!("{method}\n\n\n{length}\n\n\n\n\n\n\n\n\nocp-date:{DATE}\n")
+    };
     // A DELETE without a body may be signed with an empty length but sent with `0`, or the reverse.
     let text = head("DELETE", "") + "/contosobatch/jobs/j\napi-version:1";
     assert_eq!(
-        signed_as(&text, "contosobatch", "DELETE", "/jobs/j?api-version=1", &[("content-length", "0")]),
+        signed_as(
+            &text,
+            "contosobatch",
+            "DELETE",
+            "/jobs/j?api-version=1",
+            &[("content-length", "0")]
+        ),
         Ok(())
     );
     let text = head("DELETE", "0") + "/contosobatch/jobs/j\napi-version:1";
@@ -146,7 +158,8 @@ fn forms_of_other_clients() {
     }
     // A non-zero length must be signed as sent; no alternative is tried.
     let text = head("POST", "") + "/contosobatch/jobs\napi-version:1";
-    let result = signed_as(&text, "contosobatch", "POST", "/jobs?api-version=1", &[("content-length", "7")]);
+    let result =
+        signed_as(&text, "contosobatch", "POST", "/jobs?api-version=1", &[("content-length", "7")]);
     assert!(matches!(result, Err(Error::Failed(_))));
 }
 

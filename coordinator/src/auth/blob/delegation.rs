@@ -1,8 +1,10 @@
-//! User delegation keys. With such a key, a caller who signed in with a token can sign blob URLs without the account's key.
+//! User delegation keys. With such a key, a caller who signed in with a token can sign blob URLs
+//! without the account's key.
 //!
-//! Delegation keys are not stored. A key is the HMAC of its own parameters under an account key, and every signed URL repeats those
-//! parameters. So a delegation key becomes invalid together with that account key, or with the access token for which it was issued (the
-//! parameters include the token's number).
+//! Delegation keys are not stored. A key is the HMAC of its own parameters under an account key,
+//! and every signed URL repeats those parameters. So a delegation key becomes invalid together with
+//! that account key, or with the access token for which it was issued (the parameters include the
+//! token's number).
 
 use super::super::sign;
 use super::Denied;
@@ -18,7 +20,8 @@ const PARTS: [&str; 6] = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
 /// The parameters of a user delegation key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegation {
-    /// The number of the access token that requested the key; 0: the caller holds the account's key.
+    /// The number of the access token that requested the key; 0: the caller holds the account's
+    /// key.
     pub number: u64,
     pub start: Timestamp,
     pub expiry: Timestamp,
@@ -45,7 +48,8 @@ pub fn key(account_key: &[u8], parts: &[String; 6]) -> [u8; 32] {
     sign(account_key, &format!("user delegation\n{}", parts.join("\n")))
 }
 
-/// Returns the key's parameters from a signed URL. `None`: the URL is signed with the account's key.
+/// Returns the key's parameters from a signed URL. `None`: the URL is signed with the account's
+/// key.
 pub(super) fn parts(fields: &Fields) -> Option<[String; 6]> {
     fields.find("skoid")?;
     Some(PARTS.map(|name| fields.get(name).to_owned()))

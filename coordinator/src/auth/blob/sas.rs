@@ -1,7 +1,8 @@
-//! Shared access signatures (SAS): service SAS, for one container or blob, and account SAS (`blob-wire.md` §4, §5).
+//! Shared access signatures (SAS): service SAS, for one container or blob, and account SAS
+//! (`blob-wire.md` §4, §5).
 //!
-//! The string to sign is always a list of query values, joined in an order that depends on `sv`. Values are signed as sent, after
-//! percent-decoding; absent values are empty.
+//! The string to sign is always a list of query values, joined in an order that depends on `sv`.
+//! Values are signed as sent, after percent-decoding; absent values are empty.
 
 use super::super::{decode_signature, encode_signature, sign, verifies};
 use super::{Denied, Level, Needs, Request, Verdict, delegation};
@@ -66,7 +67,9 @@ impl Grant {
                     return Err(Denied::ResourceType);
                 }
             }
-            Scope::Container | Scope::Blob if needs.account_only => return Err(Denied::AccountOnly),
+            Scope::Container | Scope::Blob if needs.account_only => {
+                return Err(Denied::AccountOnly);
+            }
             Scope::Blob if needs.level != Level::Blob => return Err(Denied::Permission),
             Scope::Container | Scope::Blob => {}
         }
@@ -97,7 +100,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Checks that the query's signature was made with one of `keys`, or with a delegation key derived from one. Returns its scope.
+/// Checks that the query's signature was made with one of `keys`, or with a delegation key derived
+/// from one. Returns its scope.
 pub(super) fn check_signature(
     request: &Request,
     query: &[(String, String)],
@@ -106,14 +110,16 @@ pub(super) fn check_signature(
     let fields = Fields(query);
     let failed = |why: &str| Denied::Failed(why.to_owned());
     if fields.find("srh").or(fields.find("srq")).is_some() {
-        return Err(failed("signatures that name headers or parameters of the request are not known here"));
+        return Err(failed(
+            "signatures that name headers or parameters of the request are not known here",
+        ));
     }
     let version = fields.get("sv");
     if !is_version(version) {
         return Err(failed("sv is not a date"));
     }
-    let signature =
-        decode_signature(fields.get("sig")).ok_or_else(|| failed("sig is not base64 of 32 bytes"))?;
+    let signature = decode_signature(fields.get("sig"))
+        .ok_or_else(|| failed("sig is not base64 of 32 bytes"))?;
     let (scope, texts) = match fields.find("sr") {
         None => {
             let scope = Scope::Account { resource_types: fields.get("srt").to_owned() };
@@ -134,14 +140,17 @@ pub(super) fn check_signature(
     }
 }
 
-/// Returns the number of the access token behind a URL's user delegation key. `None`: the URL uses no delegation key.
+/// Returns the number of the access token behind a URL's user delegation key. `None`: the URL uses
+/// no delegation key.
 pub(super) fn delegate(query: &[(String, String)]) -> Option<Result<u64, Denied>> {
     let parts = delegation::parts(&Fields(query))?;
-    let unknown = || Denied::Failed("skoid is of no user delegation key of this cluster".to_owned());
+    let unknown =
+        || Denied::Failed("skoid is of no user delegation key of this cluster".to_owned());
     Some(delegation::number(&parts).ok_or_else(unknown))
 }
 
-/// Verifies the query's signature and its restrictions (times, protocol, source address, service), and returns the grant.
+/// Verifies the query's signature and its restrictions (times, protocol, source address, service),
+/// and returns the grant.
 pub(super) fn verify(
     request: &Request,
     query: &[(String, String)],
@@ -153,13 +162,12 @@ pub(super) fn verify(
     let fields = Fields(query);
     // An account SAS does not sign `si`, so ignore that parameter there.
     let name = Some(fields.get("si")).filter(|name| !name.is_empty() && scope.is_of_service());
-    let policy =
-        match name {
-            None => None,
-            Some(name) => Some(policy.ok_or_else(|| {
-                Denied::Failed(format!("the container has no stored access policy `{name}`"))
-            })?),
-        };
+    let policy = match name {
+        None => None,
+        Some(name) => Some(policy.ok_or_else(|| {
+            Denied::Failed(format!("the container has no stored access policy `{name}`"))
+        })?),
+    };
     check_times(&fields, policy, now)?;
     if let Some(parts) = delegation::parts(&fields) {
         delegation::check_times(&parts, now)?;
@@ -168,8 +176,8 @@ pub(super) fn verify(
     if matches!(scope, Scope::Account { .. }) && !fields.get("ss").contains('b') {
         return Err(Denied::Service);
     }
-    // Ignore header overrides in an account SAS, which does not sign them. Otherwise the signature's holder could serve a stored file as a
-    // web page with `rsct=text/html`.
+    // Ignore header overrides in an account SAS, which does not sign them. Otherwise the
+    // signature's holder could serve a stored file as a web page with `rsct=text/html`.
     let signed = |name: &str| fields.owned(name).filter(|_| scope.is_of_service());
     let overrides = Overrides {
         cache_control: signed("rscc"),
@@ -191,22 +199,27 @@ fn is_version(text: &str) -> bool {
             .all(|(i, b)| if i == 4 || i == 7 { b == b'-' } else { b.is_ascii_digit() })
 }
 
-/// Returns the value from the signature or from the stored access policy. Fails if both set the value.
+/// Returns the value from the signature or from the stored access policy. Fails if both set the
+/// value.
 fn once<T>(name: &str, signed: Option<T>, stored: Option<T>) -> Result<Option<T>, Denied> {
     match (&signed, &stored) {
-        (Some(_), Some(_)) => {
-            Err(Denied::Failed(format!("{name} is in the signature and in its stored access policy")))
-        }
+        (Some(_), Some(_)) => Err(Denied::Failed(format!(
+            "{name} is in the signature and in its stored access policy"
+        ))),
         _ => Ok(signed.or(stored)),
     }
 }
 
-fn check_times(fields: &Fields, policy: Option<&AccessPolicy>, now: Timestamp) -> Result<(), Denied> {
+fn check_times(
+    fields: &Fields,
+    policy: Option<&AccessPolicy>,
+    now: Timestamp,
+) -> Result<(), Denied> {
     let parse = |name: &str| match fields.get(name) {
         "" => Ok(None),
-        text => {
-            Timestamp::parse(text).map(Some).ok_or_else(|| Denied::Failed(format!("{name} is not a time")))
-        }
+        text => Timestamp::parse(text)
+            .map(Some)
+            .ok_or_else(|| Denied::Failed(format!("{name} is not a time"))),
     };
     let expiry = once("se", parse("se")?, policy.and_then(|policy| policy.expiry))?;
     let start = once("st", parse("st")?, policy.and_then(|policy| policy.start))?;
@@ -252,12 +265,19 @@ fn account_text(account: &str, fields: &Fields) -> String {
     text
 }
 
-/// Returns the scope of a service SAS and the candidate strings to sign. There are several if clients differ in the fields they sign.
-fn service_texts(request: &Request, fields: &Fields, kind: &str) -> Result<(Scope, Vec<String>), Denied> {
+/// Returns the scope of a service SAS and the candidate strings to sign. There are several if
+/// clients differ in the fields they sign.
+fn service_texts(
+    request: &Request,
+    fields: &Fields,
+    kind: &str,
+) -> Result<(Scope, Vec<String>), Denied> {
     let account = request.account;
     let (scope, canonical) = match (kind, request.container, request.blob) {
         ("c", Some(container), _) => (Scope::Container, format!("/blob/{account}/{container}")),
-        ("b", Some(container), Some(blob)) => (Scope::Blob, format!("/blob/{account}/{container}/{blob}")),
+        ("b", Some(container), Some(blob)) => {
+            (Scope::Blob, format!("/blob/{account}/{container}/{blob}"))
+        }
         ("c" | "b", _, _) => return Err(Denied::ResourceType),
         _ => return Err(Denied::Failed("sr must be c or b".to_owned())),
     };
@@ -268,8 +288,9 @@ fn service_texts(request: &Request, fields: &Fields, kind: &str) -> Result<(Scop
     Ok((scope, texts))
 }
 
-/// Returns the candidate strings to sign for a user delegation SAS, newest format first. Each newer format has more lines. The format
-/// depends on the client's build and not on `sv`, so all formats are tried.
+/// Returns the candidate strings to sign for a user delegation SAS, newest format first. Each newer
+/// format has more lines. The format depends on the client's build and not on `sv`, so all formats
+/// are tried.
 fn join_delegated(fields: &Fields, canonical: &str) -> Vec<String> {
     const KEY: [&str; 6] = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
     const USERS: [&str; 5] = ["saoid", "suoid", "scid", "skdutid", "sduoid"];
@@ -319,19 +340,20 @@ pub struct ContainerSas<'a> {
     pub protocol: Option<&'a str>,
 }
 
-/// Returns the query string, without `?`, of a service SAS for a container and its blobs. The coordinator uses this to turn auto-storage
-/// containers into URLs that a node can read.
+/// Returns the query string, without `?`, of a service SAS for a container and its blobs. The
+/// coordinator uses this to turn auto-storage containers into URLs that a node can read.
 pub fn sign_container(sas: &ContainerSas) -> String {
     sign_with(sas, None, &[])
 }
 
-/// Like [`sign_container`], but for one blob, and makes the browser save the blob as a file, so that untrusted pages are not displayed
-/// alongside ours.
+/// Like [`sign_container`], but for one blob, and makes the browser save the blob as a file, so
+/// that untrusted pages are not displayed alongside ours.
 pub fn sign_download(sas: &ContainerSas, blob: &str) -> String {
     sign_with(sas, Some(blob), &[("rscd", "attachment")])
 }
 
-/// Like [`sign_container`], but for a shareable link to one blob. Removing the container's stored access policy `policy` revokes the link.
+/// Like [`sign_container`], but for a shareable link to one blob. Removing the container's stored
+/// access policy `policy` revokes the link.
 pub fn sign_link(sas: &ContainerSas, blob: &str, policy: &str) -> String {
     sign_with(sas, Some(blob), &[("si", policy)])
 }
@@ -356,7 +378,9 @@ fn sign_with(sas: &ContainerSas, blob: Option<&str>, more: &[(&str, &str)]) -> S
     canonical.extend(blob.into_iter().flat_map(|blob| ["/", blob]));
     let signature = sign(sas.key, &join_service(&Fields(&query), &canonical));
     query.push(("sig".into(), encode_signature(&signature)));
-    let pairs: Vec<_> =
-        query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY))).collect();
+    let pairs: Vec<_> = query
+        .iter()
+        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY)))
+        .collect();
     pairs.join("&")
 }

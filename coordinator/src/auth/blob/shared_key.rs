@@ -1,14 +1,16 @@
 //! Verifies the SharedKey signatures of Blob clients (`blob-wire.md` §3).
 //!
-//! Clients differ in two ways: how they sort `x-ms-` headers with unusual names, and whether `+` in a query means a space. The signature is
-//! compared with every form that a client may have used before the request is rejected.
+//! Clients differ in two ways: how they sort `x-ms-` headers with unusual names, and whether `+` in
+//! a query means a space. The signature is compared with every form that a client may have used
+//! before the request is rejected.
 
 use super::super::{decode_signature, query_pairs, verifies};
 use super::{Denied, Request, header, query_pairs_literal};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Headers whose values are signed, in this order, after the HTTP method. `Date` is signed as empty if `x-ms-date` is present.
+/// Headers whose values are signed, in this order, after the HTTP method. `Date` is signed as empty
+/// if `x-ms-date` is present.
 const SIGNED: [&str; 11] = [
     "content-encoding",
     "content-language",
@@ -38,15 +40,20 @@ pub fn verify(request: &Request, keys: &[Vec<u8>]) -> Result<(), Denied> {
     let (scheme, rest) =
         text.split_once(' ').ok_or_else(|| failed("the Authorization header has no scheme"))?;
     if !scheme.eq_ignore_ascii_case("sharedkey") {
-        return Err(Denied::Failed(format!("the scheme must be SharedKey, not `{}`", shorten(scheme))));
+        return Err(Denied::Failed(format!(
+            "the scheme must be SharedKey, not `{}`",
+            shorten(scheme)
+        )));
     }
-    let (account, signature) =
-        rest.trim().split_once(':').ok_or_else(|| failed("the Authorization header names no account"))?;
+    let (account, signature) = rest
+        .trim()
+        .split_once(':')
+        .ok_or_else(|| failed("the Authorization header names no account"))?;
     if account != request.account {
         return Err(failed("the request is signed for another account than it is addressed to"));
     }
-    let signature =
-        decode_signature(signature).ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;
+    let signature = decode_signature(signature)
+        .ok_or_else(|| failed("the signature is not base64 of 32 bytes"))?;
     for order in [Order::Collated, Order::Bytes] {
         for plus_is_space in [false, true] {
             let text = string_to_sign(request, order, plus_is_space);
@@ -91,7 +98,8 @@ pub fn string_to_sign(request: &Request, order: Order, plus_is_space: bool) -> S
     text.push('/');
     text.push_str(request.account);
     text.push_str(request.path);
-    let pairs = if plus_is_space { query_pairs(request.query) } else { query_pairs_literal(request.query) };
+    let pairs =
+        if plus_is_space { query_pairs(request.query) } else { query_pairs_literal(request.query) };
     let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in pairs {
         by_name.entry(name.to_lowercase()).or_default().push(value);
@@ -115,15 +123,16 @@ fn ms_headers(request: &Request, order: Order) -> Vec<(String, String)> {
             found.entry(name).or_default().push(value);
         }
     }
-    let mut list: Vec<_> = found.into_iter().map(|(name, values)| (name, values.join(","))).collect();
+    let mut list: Vec<_> =
+        found.into_iter().map(|(name, values)| (name, values.join(","))).collect();
     if order == Order::Collated {
         list.sort_by(|(a, _), (b, _)| collate(a, b));
     }
     list
 }
 
-/// Compares header names as .NET does: `-` only breaks ties between otherwise equal names; `_` sorts before digits, and digits before
-/// letters.
+/// Compares header names as .NET does: `-` only breaks ties between otherwise equal names; `_`
+/// sorts before digits, and digits before letters.
 pub fn collate(a: &str, b: &str) -> Ordering {
     let weight = |c: char| match c {
         '_' => (0, c),

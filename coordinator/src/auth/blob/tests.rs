@@ -1,4 +1,5 @@
-//! Tests signatures against strings written out by hand from `blob-wire.md`, and tests the permission table.
+//! Tests signatures against strings written out by hand from `blob-wire.md`, and tests the
+//! permission table.
 
 use super::*;
 use crate::auth::{encode_signature, sign};
@@ -7,7 +8,8 @@ use base64::Engine as _;
 use proptest::prelude::*;
 
 /// Well-known development key; any 64 bytes would do.
-const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+const KEY: &str =
+    "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
 fn key() -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(KEY).unwrap()
@@ -24,7 +26,12 @@ fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
     map
 }
 
-fn request<'a>(method: &'a str, path: &'a str, query: &'a str, headers: &'a HeaderMap) -> Request<'a> {
+fn request<'a>(
+    method: &'a str,
+    path: &'a str,
+    query: &'a str,
+    headers: &'a HeaderMap,
+) -> Request<'a> {
     Request {
         method,
         path,
@@ -68,13 +75,15 @@ fn shared_key_signs_this_text() {
     );
     let head = "PUT\n\n\n11\n\ntext/plain\n\n\n\n*\n\nbytes=0-5\n";
     let tail = "/acct/acct/cont/dir%2Fmy%20file.txt\nblockid:QUE=\ncomp:block\ntimeout:30\nx:a,b";
-    let first =
-        "x-ms-blob-type:BlockBlob\nx-ms-client-request-id:id\nx-ms-date:Tue, 15 Jul 2025 12:00:00 GMT\n";
+    let first = "x-ms-blob-type:BlockBlob\nx-ms-client-request-id:id\nx-ms-date:Tue, 15 Jul 2025 \
+                 12:00:00 GMT\n";
     let collated = format!(
-        "{head}{first}x-ms-meta-a_b:2\nx-ms-meta-a1:1\nx-ms-meta-ab:spaced\nx-ms-version:2025-07-05\n{tail}"
+        "{head}{first}x-ms-meta-a_b:2\nx-ms-meta-a1:1\nx-ms-meta-ab:spaced\nx-ms-version:\
+         2025-07-05\n{tail}"
     );
     let bytes = format!(
-        "{head}{first}x-ms-meta-a1:1\nx-ms-meta-a_b:2\nx-ms-meta-ab:spaced\nx-ms-version:2025-07-05\n{tail}"
+        "{head}{first}x-ms-meta-a1:1\nx-ms-meta-a_b:2\nx-ms-meta-ab:spaced\nx-ms-version:\
+         2025-07-05\n{tail}"
     );
     assert_eq!(shared_key::string_to_sign(&request, shared_key::Order::Collated, false), collated);
     assert_eq!(shared_key::string_to_sign(&request, shared_key::Order::Bytes, false), bytes);
@@ -87,7 +96,10 @@ fn shared_key_signs_this_text() {
             let request = Request { headers: &map, ..request };
             let keys = [key(), b"second".to_vec()];
             assert_eq!(authorise(&request, &keys, None, now()), Ok(Access::Owner));
-            assert!(matches!(authorise(&request, &[b"third".to_vec()], None, now()), Err(Denied::Failed(_))));
+            assert!(matches!(
+                authorise(&request, &[b"third".to_vec()], None, now()),
+                Err(Denied::Failed(_))
+            ));
             let late = now().plus_ms(16 * 60 * 1000);
             assert!(matches!(authorise(&request, &keys, None, late), Err(Denied::Failed(_))));
             let other = Request { account: "other", ..request };
@@ -104,14 +116,20 @@ fn a_zero_length_and_a_plain_date() {
         shared_key::Order::Collated,
         false,
     );
-    assert_eq!(text, format!("DELETE\n\n\n\n\n\n{DATE}\n\n\n\n\n\n/acct/acct/cont\nrestype:container"));
+    assert_eq!(
+        text,
+        format!("DELETE\n\n\n\n\n\n{DATE}\n\n\n\n\n\n/acct/acct/cont\nrestype:container")
+    );
 }
 
 #[test]
 fn the_signature_of_a_fixed_text_is_fixed() {
     // Computed with Python: base64(hmac.new(base64.b64decode(KEY), text.encode(), sha256)).
     let text = "r\n\n2030-01-01T00:00:00Z\n/blob/acct/cont\n\n\n\n2021-12-02\nc\n\n\n\n\n\n\n";
-    assert_eq!(encode_signature(&sign(&key(), text)), "zM6+oAHqT7c7/lFXp3i6m4O6toXwvxQrn9PY3t/rvls=");
+    assert_eq!(
+        encode_signature(&sign(&key(), text)),
+        "zM6+oAHqT7c7/lFXp3i6m4O6toXwvxQrn9PY3t/rvls="
+    );
 }
 
 #[test]
@@ -125,7 +143,16 @@ fn collation() {
 fn service_sas(sv: &str, sr: &str, resource: &str, extra: &[(&str, &str)]) -> String {
     let get = |name: &str| extra.iter().find(|(n, _)| *n == name).map_or("", |(_, v)| *v);
     let mut lines: Vec<&str> = Vec::new();
-    lines.extend([get("sp"), get("st"), get("se"), resource, get("si"), get("sip"), get("spr"), sv]);
+    lines.extend([
+        get("sp"),
+        get("st"),
+        get("se"),
+        resource,
+        get("si"),
+        get("sip"),
+        get("spr"),
+        sv,
+    ]);
     match sv {
         sv if sv < "2018-11-09" => {}
         sv if sv < "2020-12-06" => lines.extend([sr, ""]),
@@ -172,14 +199,22 @@ fn service_signatures_of_all_versions() {
         "2026-10-06",
     ];
     for sv in versions {
-        for se in ["2030-01-01", "2030-01-01T00:00Z", "2030-01-01T00:00:00Z", "2030-01-01T00:00:00.0000000Z"]
-        {
+        for se in [
+            "2030-01-01",
+            "2030-01-01T00:00Z",
+            "2030-01-01T00:00:00Z",
+            "2030-01-01T00:00:00.0000000Z",
+        ] {
             let extra = [("sp", "rl"), ("se", se), ("rsct", "text/html; a=b+c")];
             let found = grant(&service_sas(sv, "b", BLOB, &extra)).unwrap();
             assert_eq!(found.scope, sas::Scope::Blob);
             assert_eq!(found.overrides.content_type.as_deref(), Some("text/html; a=b+c"));
-            assert_eq!(grant(&service_sas(sv, "c", CONTAINER, &extra)).unwrap().scope, sas::Scope::Container);
-            // Rejected: a signature for another resource, and a signature whose `sv` was replaced with another version.
+            assert_eq!(
+                grant(&service_sas(sv, "c", CONTAINER, &extra)).unwrap().scope,
+                sas::Scope::Container
+            );
+            // Rejected: a signature for another resource, and a signature whose `sv` was replaced
+            // with another version.
             assert!(grant(&service_sas(sv, "b", CONTAINER, &extra)).is_err());
             if sv != "2026-10-06" {
                 let swapped = service_sas(sv, "b", BLOB, &extra).replace(sv, "2026-10-06");
@@ -249,12 +284,16 @@ fn account_signatures() {
     }
 }
 
-/// The signature check decodes parameter names. The token lookup must decode them too, or it would miss a revoked token.
+/// The signature check decodes parameter names. The token lookup must decode them too, or it would
+/// miss a revoked token.
 #[test]
 fn the_token_of_a_delegation_key_is_found_however_its_name_is_encoded() {
     for name in ["skoid", "%73koid"] {
         let query = format!("{name}={}&sig=x", uuid::Uuid::from_u128(7));
-        assert_eq!(delegate(&request("GET", "/acct/cont/x", &query, &HeaderMap::new())), Some(Ok(7)));
+        assert_eq!(
+            delegate(&request("GET", "/acct/cont/x", &query, &HeaderMap::new())),
+            Some(Ok(7))
+        );
     }
 }
 
@@ -277,7 +316,8 @@ fn our_own_container_signature_is_accepted() {
 
 #[test]
 fn permission_table() {
-    let needs = |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
+    let needs =
+        |level, letters| Needs { level, letters, create_if_new: false, account_only: false };
     let read = needs(Level::Blob, "r");
     let put = Needs { create_if_new: true, ..needs(Level::Blob, "w") };
     let set = needs(Level::Blob, "w");
@@ -292,7 +332,8 @@ fn permission_table() {
     let kind = Err(Denied::ResourceType);
     let account = |types: &str| sas::Scope::Account { resource_types: types.to_owned() };
     let table = [
-        // Columns: scope, permission letters, and the verdicts for read, put, set, delete, list, create container, list containers.
+        // Columns: scope, permission letters, and the verdicts for read, put, set, delete, list,
+        // create container, list containers.
         (sas::Scope::Blob, "r", [&ok, &no, &no, &no, &no, &only, &only]),
         (sas::Scope::Blob, "c", [&no, &new, &no, &no, &no, &only, &only]),
         (sas::Scope::Blob, "w", [&no, &ok, &ok, &no, &no, &only, &only]),
@@ -307,14 +348,17 @@ fn permission_table() {
     ];
     for (scope, permissions, expected) in table {
         let overrides = sas::Overrides::default();
-        let access = Access::Signature(sas::Grant { permissions: permissions.into(), scope, overrides });
-        let found = [read, put, set, delete, list, create, containers].map(|needs| access.check(needs));
+        let access =
+            Access::Signature(sas::Grant { permissions: permissions.into(), scope, overrides });
+        let found =
+            [read, put, set, delete, list, create, containers].map(|needs| access.check(needs));
         assert_eq!(found.each_ref(), expected, "{access:?}");
     }
 }
 
 proptest! {
-    /// Any request, however unusual, is accepted if signed with the account's key and rejected if signed with another key.
+    /// Any request, however unusual, is accepted if signed with the account's key and rejected if
+    /// signed with another key.
     #[test]
     fn any_request_can_be_signed(
         path in "/[ -~é]{0,20}",

@@ -1,10 +1,12 @@
-//! Crashes three coordinators at random points of uploads, compositions, copies, deletions, collection and repair. Their disks
-//! lose unflushed writes, and every manifest must stay readable.
+//! Crashes three coordinators at random points of uploads, compositions, copies, deletions,
+//! collection and repair. Their disks lose unflushed writes, and every manifest must stay readable.
 //!
-//! The decisions are the real ones ([`Collector`], [`judge`], [`Blobs`] with its paged walk); disks, clocks, proposal delivery and threads
-//! are simulated. A disk follows [`lote_shared::chunks::ChunkStore`]: a reused chunk gets the current time, and a name is durable after the
-//! commit of a group that wrote or reused it. Each run is one seed. The number of crash points is `LOTE_CRASH_POINTS`, or few enough for a
-//! second or two. Tests also plant bugs in the rules, and check that they are found.
+//! The decisions are the real ones ([`Collector`], [`judge`], [`Blobs`] with its paged walk);
+//! disks, clocks, proposal delivery and threads are simulated. A disk follows
+//! [`lote_shared::chunks::ChunkStore`]: a reused chunk gets the current time, and a name is durable
+//! after the commit of a group that wrote or reused it. Each run is one seed. The number of crash
+//! points is `LOTE_CRASH_POINTS`, or few enough for a second or two. Tests also plant bugs in the
+//! rules, and check that they are found.
 
 use super::super::repair::{Holding, Verdict, judge};
 use super::*;
@@ -81,12 +83,14 @@ enum Stage {
 struct Upload {
     at: usize,
     second: usize,
-    /// When the upload began to protect its chunks from garbage collection on the first coordinator.
+    /// When the upload began to protect its chunks from garbage collection on the first
+    /// coordinator.
     began: u64,
     /// When the upload began to protect its chunks on the second coordinator.
     second_began: Option<u64>,
     chunks: Vec<ChunkId>,
-    /// The chunks that the new record keeps from the old content, without rewriting them or refreshing their timestamps.
+    /// The chunks that the new record keeps from the old content, without rewriting them or
+    /// refreshing their timestamps.
     kept: Vec<ChunkId>,
     stage: Stage,
     action: BlobAction,
@@ -96,9 +100,19 @@ struct Upload {
 
 #[derive(Debug)]
 enum Collecting {
-    Begun { slice: Slice },
-    Marking { slice: Slice, found: Vec<ScannedChunk>, marked: BTreeSet<ChunkId>, place: ManifestCursor },
-    Removing { slice: Slice, removals: Vec<Removal> },
+    Begun {
+        slice: Slice,
+    },
+    Marking {
+        slice: Slice,
+        found: Vec<ScannedChunk>,
+        marked: BTreeSet<ChunkId>,
+        place: ManifestCursor,
+    },
+    Removing {
+        slice: Slice,
+        removals: Vec<Removal>,
+    },
 }
 
 struct Coordinator {
@@ -174,7 +188,8 @@ impl World {
     }
 
     fn clock(&self, at: usize) -> Clock {
-        let wall_ms = (100 * 86_400_000 + self.now).saturating_add_signed(self.coordinators[at].offset_ms);
+        let wall_ms =
+            (100 * 86_400_000 + self.now).saturating_add_signed(self.coordinators[at].offset_ms);
         Clock { monotonic_ms: self.now, wall_ms }
     }
 
@@ -203,11 +218,13 @@ impl World {
         needed
     }
 
-    /// Finds a chunk that violates `manifests_readable`. Each needed chunk must survive a power loss on all machines plus the loss of one
-    /// disk. In runs that lose disks, one durable copy is enough.
+    /// Finds a chunk that violates `manifests_readable`. Each needed chunk must survive a power
+    /// loss on all machines plus the loss of one disk. In runs that lose disks, one durable copy is
+    /// enough.
     fn unreadable(&self) -> Option<ChunkId> {
         let copies = |id: &ChunkId| {
-            let holds = |one: &&Coordinator| one.disk.files.get(id).is_some_and(|file| file.durable);
+            let holds =
+                |one: &&Coordinator| one.disk.files.get(id).is_some_and(|file| file.durable);
             self.coordinators.iter().filter(holds).count()
         };
         let least = if self.loses_disks { 1 } else { 2 };
@@ -218,20 +235,26 @@ impl World {
         let at = self.rng.random_range(0..COORDINATORS);
         let second = (at + self.rng.random_range(1..COORDINATORS)) % COORDINATORS;
         let name = format!("b{}", self.rng.random_range(0..NAMES));
-        let mut chunks: Vec<ChunkId> =
-            (0..self.rng.random_range(1..4)).map(|_| content(self.rng.random_range(0..CONTENTS))).collect();
+        let mut chunks: Vec<ChunkId> = (0..self.rng.random_range(1..4))
+            .map(|_| content(self.rng.random_range(0..CONTENTS)))
+            .collect();
         let kind = self.rng.random_range(0..6);
         let source = format!("b{}", self.rng.random_range(0..NAMES));
         let view = &self.coordinators[at].blobs;
-        let base = view.blob(ACCOUNT, "c", &name).ok().map(|blob| (blob.version.etag, blob.content));
+        let base =
+            view.blob(ACCOUNT, "c", &name).ok().map(|blob| (blob.version.etag, blob.content));
         let copied = view.blob(ACCOUNT, "c", &source).ok().map(|blob| blob.content);
         let mut kept = Vec::new();
         let mut composed = None;
         let content = match (kind, base, copied) {
-            // The write adds to the existing blob, and does not refresh the timestamps of the existing chunks.
+            // The write adds to the existing blob, and does not refresh the timestamps of the
+            // existing chunks.
             (0, Some((etag, content)), _) => {
-                kept =
-                    self.references(&content).into_iter().filter(|id| !self.lists.contains_key(id)).collect();
+                kept = self
+                    .references(&content)
+                    .into_iter()
+                    .filter(|id| !self.lists.contains_key(id))
+                    .collect();
                 let list = Manifest { length: 1, root: chunks[0], tree: Tree::Chunk };
                 composed = Some(Composed { generation: 0, base: Some(etag), list });
                 let mut named = kept.clone();
@@ -252,7 +275,9 @@ impl World {
             chunks.push(content.root);
         }
         let action = match kind {
-            2 => BlobAction::Stage { container: "c".into(), blob: name, id: "AAAA".into(), content },
+            2 => {
+                BlobAction::Stage { container: "c".into(), blob: name, id: "AAAA".into(), content }
+            }
             _ => BlobAction::Put {
                 container: "c".into(),
                 blob: name,
@@ -355,7 +380,11 @@ impl World {
             return None;
         }
         let here = self.uploads.iter().filter(|upload| upload.at == at).map(|upload| upload.began);
-        let there = self.uploads.iter().filter(|upload| upload.second == at).filter_map(|up| up.second_began);
+        let there = self
+            .uploads
+            .iter()
+            .filter(|upload| upload.second == at)
+            .filter_map(|up| up.second_began);
         here.chain(there).min().map(|began| self.now - began)
     }
 
@@ -377,7 +406,9 @@ impl World {
                 let pace = if self.rng.random_bool(0.5) { Pace::Soon } else { Pace::Usual };
                 let clock = self.clock(at);
                 let hold = self.oldest_hold(at);
-                let Some(slice) = self.coordinators[at].collector.begin(clock, pace, hold) else { return };
+                let Some(slice) = self.coordinators[at].collector.begin(clock, pace, hold) else {
+                    return;
+                };
                 Some(Collecting::Begun { slice })
             }
             Some(Collecting::Begun { slice }) => {
@@ -398,7 +429,9 @@ impl World {
                 match next {
                     Some(place) => Some(Collecting::Marking { slice, found, marked, place }),
                     None => {
-                        found.iter_mut().for_each(|chunk| chunk.referenced = marked.contains(&chunk.id));
+                        found
+                            .iter_mut()
+                            .for_each(|chunk| chunk.referenced = marked.contains(&chunk.id));
                         let clock = self.clock(at);
                         let collector = &mut self.coordinators[at].collector;
                         let removals = collector.decide(slice, clock, 0..=255, &found);
@@ -409,8 +442,9 @@ impl World {
             Some(Collecting::Removing { slice, mut removals }) => match removals.pop() {
                 Some(removal) if slice.stands(self.clock(at)) => {
                     let files = &mut self.coordinators[at].disk.files;
-                    let is_old =
-                        files.get(&removal.id).is_some_and(|file| file.written_ms < removal.before_ms);
+                    let is_old = files
+                        .get(&removal.id)
+                        .is_some_and(|file| file.written_ms < removal.before_ms);
                     if is_old || self.plant == Plant::NoTimeCheckAtRemoval {
                         files.remove(&removal.id);
                         self.removed += 1;
@@ -475,16 +509,19 @@ impl World {
         coordinator.collector = Collector::new(grace);
         coordinator.collecting = None;
         coordinator.repairing = None;
-        // Abort the crashed coordinator's uploads, and uploads that still need it for their second copy.
+        // Abort the crashed coordinator's uploads, and uploads that still need it for their second
+        // copy.
         let sent = |upload: &Upload| matches!(upload.stage, Stage::Third(_) | Stage::Propose);
         self.uploads.retain(|upload| upload.at != at && (upload.second != at || sent(upload)));
     }
 
-    /// Loses a disk, but only if every needed chunk is durable on another coordinator. So no data may be lost.
+    /// Loses a disk, but only if every needed chunk is durable on another coordinator. So no data
+    /// may be lost.
     fn lose_disk(&mut self, at: usize) {
         let others = |id: &ChunkId| {
             let holds = |n: &usize| {
-                *n != at && self.coordinators[*n].disk.files.get(id).is_some_and(|file| file.durable)
+                *n != at
+                    && self.coordinators[*n].disk.files.get(id).is_some_and(|file| file.durable)
             };
             (0..COORDINATORS).filter(holds).count()
         };
@@ -555,7 +592,8 @@ impl World {
         Ok(self)
     }
 
-    /// Lets the cluster idle. Repair must then make two copies of each needed chunk, and collection must remove all other chunks.
+    /// Lets the cluster idle. Repair must then make two copies of each needed chunk, and collection
+    /// must remove all other chunks.
     fn settle(mut self) -> Result<(), String> {
         self.uploads.clear();
         self.on_their_way.clear();
@@ -577,12 +615,14 @@ impl World {
         }
         let needed = self.needed();
         for id in &needed {
-            let count = self.coordinators.iter().filter(|one| one.disk.files.contains_key(id)).count();
+            let count =
+                self.coordinators.iter().filter(|one| one.disk.files.contains_key(id)).count();
             if count < 2 {
                 return Err(format!("{id} lies on {count} coordinators after repair"));
             }
         }
-        let waste = |one: &Coordinator| one.disk.files.keys().filter(|id| !needed.contains(id)).count();
+        let waste =
+            |one: &Coordinator| one.disk.files.keys().filter(|id| !needed.contains(id)).count();
         match self.coordinators.iter().map(waste).sum::<usize>() {
             0 => Ok(()),
             waste => Err(format!("{waste} chunks that nothing refers to are left")),
@@ -592,20 +632,25 @@ impl World {
 
 #[test]
 fn no_crash_point_makes_a_manifest_unreadable() {
-    let wanted = std::env::var("LOTE_CRASH_POINTS").ok().and_then(|text| text.parse().ok()).unwrap_or(600);
+    let wanted =
+        std::env::var("LOTE_CRASH_POINTS").ok().and_then(|text| text.parse().ok()).unwrap_or(600);
     let mut crashes = 0;
     let mut removed = 0;
     let mut copied = 0;
     let mut seed = 0;
     while crashes < wanted {
-        let world = World::new(seed, Plant::Nothing).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let world = World::new(seed, Plant::Nothing)
+            .run()
+            .unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         crashes += world.crashes;
         removed += world.removed;
         copied += world.copied;
         world.settle().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         seed += 1;
     }
-    println!("{crashes} crash points in {seed} runs, {removed} chunks removed, {copied} copies made");
+    println!(
+        "{crashes} crash points in {seed} runs, {removed} chunks removed, {copied} copies made"
+    );
     assert!(removed > 0 && copied > 0, "{removed} {copied}");
 }
 

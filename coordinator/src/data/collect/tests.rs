@@ -71,7 +71,8 @@ fn whatever_an_open_hold_may_have_met_stays() {
 #[test]
 fn where_room_is_wanted_soon_it_takes_half_a_minute() {
     let mut collector = Collector::new(100 * GRACE);
-    let mut pass = |now, hold, found: &[ScannedChunk]| paced(&mut collector, Pace::Soon, now, hold, found);
+    let mut pass =
+        |now, hold, found: &[ScannedChunk]| paced(&mut collector, Pace::Soon, now, hold, found);
     // The second chunk was written a moment ago, and its blob was deleted immediately.
     let found = [chunk(1, at(0).wall_ms), chunk(2, at(3_500).wall_ms)];
     assert!(pass(5_000, Some(2_000), &found).is_empty());
@@ -133,7 +134,10 @@ fn a_jump_during_a_pass_removes_nothing() {
 fn what_is_condemned_is_bounded_and_what_is_gone_is_forgotten() {
     let mut collector = Collector::new(GRACE);
     let many: Vec<ScannedChunk> = (0..CONDEMNED_MAX as u32 + 10)
-        .map(|n| ScannedChunk { id: ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes()), ..chunk(0, 0) })
+        .map(|n| ScannedChunk {
+            id: ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes()),
+            ..chunk(0, 0)
+        })
         .collect();
     pass(&mut collector, 0, None, &many);
     assert_eq!(collector.waiting(), CONDEMNED_MAX);
@@ -142,7 +146,8 @@ fn what_is_condemned_is_bounded_and_what_is_gone_is_forgotten() {
 }
 
 proptest! {
-    /// In any order of passes and folders, no chunk is removed that was referenced or reused within the grace period.
+    /// In any order of passes and folders, no chunk is removed that was referenced or reused within
+    /// the grace period.
     #[test]
     fn nothing_goes_that_was_needed_lately(steps in prop::collection::vec((1_u64..40_000, 0_u8..4, prop::bool::ANY, prop::bool::ANY), 1..60)) {
         let mut collector = Collector::new(GRACE);

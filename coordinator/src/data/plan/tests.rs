@@ -1,4 +1,5 @@
-//! Tests the plan directly, and in a simulation where each host passes one part per round to each of its children.
+//! Tests the plan directly, and in a simulation where each host passes one part per round to each
+//! of its children.
 
 use super::*;
 use proptest::prelude::*;
@@ -14,7 +15,8 @@ fn peers(count: usize) -> Vec<PeerId> {
 fn many_hosts_make_a_chain_and_the_coordinator_uploads_once() {
     let mut plan = DistributionPlan::default();
     let peers = peers(8);
-    let firsts: Vec<Source> = peers.iter().map(|peer| plan.want(0, CONTENT, LENGTH, *peer, 0)[0]).collect();
+    let firsts: Vec<Source> =
+        peers.iter().map(|peer| plan.want(0, CONTENT, LENGTH, *peer, 0)[0]).collect();
     assert_eq!(firsts[0], Source::Coordinator);
     for (number, source) in firsts.iter().enumerate().skip(1) {
         assert_eq!(*source, Source::Host(peers[number - 1]));
@@ -32,7 +34,10 @@ fn a_host_that_loses_its_source_takes_that_ones_place() {
     plan.gone(peers[1]);
     let sources = plan.failed(1, CONTENT, peers[2], Source::Host(peers[1]), Trouble::Dead);
     assert_eq!(sources[0], Source::Host(peers[0]), "{sources:?}");
-    assert!(!sources.contains(&Source::Host(peers[3])), "it pulls from this one itself: {sources:?}");
+    assert!(
+        !sources.contains(&Source::Host(peers[3])),
+        "it pulls from this one itself: {sources:?}"
+    );
     assert_eq!(sources.last(), Some(&Source::Coordinator));
 }
 
@@ -81,8 +86,8 @@ fn everything_is_bounded() {
     assert!(plan.contents.is_empty());
 }
 
-/// Simulates a distribution in which each host arrives, and may die, in its given round. A host whose source has died asks for a new
-/// source.
+/// Simulates a distribution in which each host arrives, and may die, in its given round. A host
+/// whose source has died asks for a new source.
 fn play(comes: &[usize], dies: &[Option<usize>]) -> Result<(usize, u64), TestCaseError> {
     let peers = peers(comes.len());
     let number = |peer: PeerId| peers.iter().position(|other| *other == peer);

@@ -5,7 +5,8 @@ use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-/// The files of the last measurement, so that the next one reads only the chunk lists of files that came or went.
+/// The files of the last measurement, so that the next one reads only the chunk lists of files that
+/// came or went.
 #[derive(Debug, Default)]
 pub struct Tally {
     files: HashMap<(ChunkId, u64), Manifest>,
@@ -15,9 +16,11 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// The size of the distinct chunks of these files. A file whose chunk list cannot be read counts in full.
+    /// The size of the distinct chunks of these files. A file whose chunk list cannot be read
+    /// counts in full.
     pub fn measure(&mut self, store: &ChunkStore, files: &[Manifest]) -> u64 {
-        let files: HashMap<_, _> = files.iter().map(|file| ((file.root, file.length), *file)).collect();
+        let files: HashMap<_, _> =
+            files.iter().map(|file| ((file.root, file.length), *file)).collect();
 
         let gone: Vec<_> = self.files.extract_if(|key, _| !files.contains_key(key)).collect();
         if gone.iter().try_for_each(|(_, file)| self.subtract(store, file)).is_err() {
@@ -59,7 +62,10 @@ impl Tally {
     }
 }
 
-fn chunk_lengths(store: &ChunkStore, file: &Manifest) -> Result<HashMap<ChunkId, u64>, chunks::Error> {
+fn chunk_lengths(
+    store: &ChunkStore,
+    file: &Manifest,
+) -> Result<HashMap<ChunkId, u64>, chunks::Error> {
     let mut lengths = HashMap::new();
     let mut walk = Walk::new(store, file, 0..file.length)?;
     while let Some(piece) = walk.next_piece()? {

@@ -32,7 +32,10 @@ async fn places(count: usize) -> Vec<TestCoordinator> {
         let others: Vec<PeerId> = peers.iter().copied().filter(|peer| *peer != own).collect();
         network.set_allowed(others.iter().map(|peer| (*peer, Role::Coordinator)).collect());
         for other in networks.iter().filter(|other| other.peer() != own) {
-            other.addresses().into_iter().for_each(|address| network.add_address(other.peer(), address));
+            other
+                .addresses()
+                .into_iter()
+                .for_each(|address| network.add_address(other.peer(), address));
         }
         let mut rig = Rig::new();
         let replicas = Replicas::new(network.clone(), Arc::new(move || others.clone().into()));
@@ -77,7 +80,9 @@ impl TestCoordinator {
 
     async fn read(&self, manifest: Manifest) -> Result<Vec<u8>, lote_shared::chunks::Error> {
         let store = self.rig.api.storage.chunks.clone();
-        tokio::task::spawn_blocking(move || read::read_all(&store, &manifest, u64::MAX)).await.unwrap()
+        tokio::task::spawn_blocking(move || read::read_all(&store, &manifest, u64::MAX))
+            .await
+            .unwrap()
     }
 }
 
@@ -90,10 +95,13 @@ async fn what_is_acknowledged_lies_on_two_and_is_read_anywhere() {
         assert_eq!(places[0].put(&content).await, 201);
         let manifest = places[0].manifest();
         let mut ids = Vec::new();
-        read::references(&places[0].rig.api.storage.chunks.local(), &manifest, &mut |id| ids.push(id))
-            .unwrap();
+        read::references(&places[0].rig.api.storage.chunks.local(), &manifest, &mut |id| {
+            ids.push(id)
+        })
+        .unwrap();
         for id in &ids {
-            let holders = places.iter().filter(|place| place.rig.api.storage.chunks.contains(*id)).count();
+            let holders =
+                places.iter().filter(|place| place.rig.api.storage.chunks.contains(*id)).count();
             assert_eq!(holders, 2, "of {size} bytes");
         }
         for place in &places {
@@ -123,7 +131,8 @@ async fn a_damaged_chunk_is_replaced_by_the_other_copy() {
     }
     assert!(places[0].read(manifest).await.unwrap() == content);
     // Reading a chunk that no coordinator has fails instead of waiting.
-    let nowhere = Manifest { root: ChunkId([9; 32]), length: 7, tree: lote_shared::chunks::Tree::Chunk };
+    let nowhere =
+        Manifest { root: ChunkId([9; 32]), length: 7, tree: lote_shared::chunks::Tree::Chunk };
     assert!(places[0].read(nowhere).await.is_err());
 }
 
@@ -134,7 +143,8 @@ async fn without_a_second_coordinator_the_write_is_refused() {
     places[1].network.shutdown().await;
     assert_eq!(places[0].put(b"content").await, 503);
     let account = lote_shared::model::AccountId(1);
-    let known = places[0].rig.api.storage.backend.read(|blobs| blobs.blob(account, "cont", "b").is_ok());
+    let known =
+        places[0].rig.api.storage.backend.read(|blobs| blobs.blob(account, "cont", "b").is_ok());
     assert_eq!(known, Some(false), "nothing is half done");
     // An empty blob needs no second copy.
     assert_eq!(places[0].put(b"").await, 201);

@@ -34,14 +34,16 @@ pub enum Error {
 impl PeerConversation {
     pub async fn open(network: &Network, peer: PeerId) -> Result<PeerConversation, Error> {
         let open = network.open(peer, Protocol::Storage);
-        let stream = tokio::time::timeout(OPEN_WITHIN, open).await.unwrap_or(Err(OpenError::Timeout))?;
+        let stream =
+            tokio::time::timeout(OPEN_WITHIN, open).await.unwrap_or(Err(OpenError::Timeout))?;
         Ok(PeerConversation { stream })
     }
 
     pub async fn ask(&mut self, request: &Request) -> Result<Response, Error> {
         let asked = async {
             self.stream.send(request).await.map_err(|error| Error::Broken(error.to_string()))?;
-            let answer = self.stream.receive().await.map_err(|error| Error::Broken(error.to_string()))?;
+            let answer =
+                self.stream.receive().await.map_err(|error| Error::Broken(error.to_string()))?;
             answer.ok_or_else(|| Error::Broken("it ended".to_owned()))
         };
         tokio::time::timeout(IDLE, asked).await.unwrap_or(Err(Error::Late))
@@ -75,16 +77,18 @@ pub async fn serve(mut incoming: Incoming, upkeep: Upkeep) {
 async fn answer(mut stream: Stream, upkeep: &Upkeep) -> Result<(), Error> {
     let broken = |error: String| Error::Broken(error);
     loop {
-        let next =
-            tokio::time::timeout(10 * IDLE, stream.receive::<Request>()).await.map_err(|_| Error::Late)?;
+        let next = tokio::time::timeout(10 * IDLE, stream.receive::<Request>())
+            .await
+            .map_err(|_| Error::Late)?;
         let Some(request) = next.map_err(|error| broken(error.to_string()))? else { break };
         let response = match request {
             Request::Holds { ids } if ids.len() > HOLDS_MAX => Response::TooMany,
             Request::Holds { ids } => {
                 let store = upkeep.inner.storage.chunks.local();
                 let look = move || ids.into_iter().map(|id| store.contains(id)).collect();
-                let held =
-                    tokio::task::spawn_blocking(look).await.map_err(|error| broken(error.to_string()))?;
+                let held = tokio::task::spawn_blocking(look)
+                    .await
+                    .map_err(|error| broken(error.to_string()))?;
                 Response::Holds(held)
             }
             Request::Status => Response::Status(Box::new(upkeep.status())),

@@ -1,7 +1,9 @@
-//! Garbage collection of this coordinator's chunks: single periodic passes, or several in a row when space is needed soon.
+//! Garbage collection of this coordinator's chunks: single periodic passes, or several in a row
+//! when space is needed soon.
 //!
-//! A pass processes the store in slices: groups of sub-folders with up to [`SLICE_MAX`] chunks. It lists a slice's chunks, then marks the
-//! chunks that the state refers to. This bounds memory use, at the cost of reading every file's chunk list once per slice.
+//! A pass processes the store in slices: groups of sub-folders with up to [`SLICE_MAX`] chunks. It
+//! lists a slice's chunks, then marks the chunks that the state refers to. This bounds memory use,
+//! at the cost of reading every file's chunk list once per slice.
 
 use super::super::collect::{Collector, MARGIN_MS, Pace, Removal, ScannedChunk, Slice};
 use super::super::references;
@@ -13,7 +15,8 @@ use lote_shared::protocol::storage::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum number of chunks listed in memory at once, at about 48 bytes each. A sub-folder with more chunks is only partly scanned.
+/// Maximum number of chunks listed in memory at once, at about 48 bytes each. A sub-folder with
+/// more chunks is only partly scanned.
 const SLICE_MAX: usize = 512 * 1024;
 /// The number of chunks removed between two pauses.
 const BREATH: usize = 64;
@@ -22,7 +25,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 const REST: Duration = Duration::from_secs(5);
 /// How often a pausing pass checks for shutdown.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A coordinator counts as silent if it does not report the age of its open writes within this time.
+/// A coordinator counts as silent if it does not report the age of its open writes within this
+/// time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The totals of one pass.
@@ -50,8 +54,8 @@ pub(super) fn rest(busy: Duration) -> Duration {
     REST.max(busy)
 }
 
-/// Runs one pass. With [`Pace::Soon`], runs passes until the unreferenced chunks that the first pass found are gone. `busy` receives the
-/// time that the passes took.
+/// Runs one pass. With [`Pace::Soon`], runs passes until the unreferenced chunks that the first
+/// pass found are gone. `busy` receives the time that the passes took.
 pub(super) async fn collect(
     upkeep: &Upkeep,
     collector: &mut Collector,
@@ -86,7 +90,8 @@ pub(super) async fn collect(
     }
 }
 
-/// Returns an error that explains why unreferenced content remains, unless that content is merely too new.
+/// Returns an error that explains why unreferenced content remains, unless that content is merely
+/// too new.
 fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), String> {
     let size = Mib(sum.unreferenced_bytes.div_ceil(1 << 20));
     let minutes = |duration: Duration| duration.as_secs().div_ceil(60);
@@ -103,21 +108,23 @@ fn kept(upkeep: &Upkeep, sum: &Sum, held: &Held, grace_ms: u64) -> Result<(), St
     }
     if held.silent > 0 {
         return Err(format!(
-            "{size} that nothing refers to stay for the grace period: {} coordinator(s) do not say what is being written",
+            "{size} that nothing refers to stay for the grace period: {} coordinator(s) do not \
+             say what is being written",
             held.silent
         ));
     }
     match held.oldest_ms.filter(|age| *age > grace_ms) {
         Some(age) => Err(format!(
-            "{size} that nothing refers to stay until an upload ends that began {} min ago, as it may need them",
+            "{size} that nothing refers to stay until an upload ends that began {} min ago, as it \
+             may need them",
             minutes(Duration::from_millis(age))
         )),
         None => Ok(()),
     }
 }
 
-/// Finds the age of the oldest unfinished write on any coordinator. A coordinator that does not answer may have sent chunks here, so it is
-/// assumed to have a write as old as the grace period.
+/// Finds the age of the oldest unfinished write on any coordinator. A coordinator that does not
+/// answer may have sent chunks here, so it is assumed to have a write as old as the grace period.
 async fn held_anywhere(upkeep: &Upkeep) -> Held {
     let others = (upkeep.inner.others)().all();
     let ask = |peer| {
@@ -140,7 +147,11 @@ async fn held_anywhere(upkeep: &Upkeep) -> Held {
     held
 }
 
-async fn pass(upkeep: &Upkeep, collector: &mut Collector, pace: Pace) -> Result<(Sum, Held), String> {
+async fn pass(
+    upkeep: &Upkeep,
+    collector: &mut Collector,
+    pace: Pace,
+) -> Result<(Sum, Held), String> {
     let mut sum = Sum::default();
     let mut held = Held::default();
     let mut next = Some(0_u8);
@@ -154,7 +165,8 @@ async fn pass(upkeep: &Upkeep, collector: &mut Collector, pace: Pace) -> Result<
         }
         let work = upkeep.clone();
         let (folders, mut found) = blocking(move || list(&work, first)).await?;
-        // Bring the local state up to date, because the mark phase must see every acknowledged write.
+        // Bring the local state up to date, because the mark phase must see every acknowledged
+        // write.
         let backend = &upkeep.inner.storage.backend;
         let applied = match pace {
             Pace::Usual => backend.linearize().await,
@@ -178,7 +190,8 @@ async fn pass(upkeep: &Upkeep, collector: &mut Collector, pace: Pace) -> Result<
             let (count, bytes) = blocking(move || remove(&work, slice, &removals)).await?;
             sum.unreferenced = sum.unreferenced.saturating_sub(count);
             sum.unreferenced_bytes = sum.unreferenced_bytes.saturating_sub(bytes);
-            (sum.chunks, sum.bytes) = (sum.chunks.saturating_sub(count), sum.bytes.saturating_sub(bytes));
+            (sum.chunks, sum.bytes) =
+                (sum.chunks.saturating_sub(count), sum.bytes.saturating_sub(bytes));
         }
         upkeep.inner.status.lock().collection.done = sum.chunks;
     }
@@ -238,7 +251,8 @@ fn mark(upkeep: &Upkeep, mut found: Vec<ScannedChunk>) -> Result<Vec<ScannedChun
     };
     let storage = &upkeep.inner.storage;
     let stopping = || upkeep.is_stopping();
-    // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any chunk.
+    // Fail the pass if a blob's chunk list is unreadable, because that list could refer to any
+    // chunk.
     references::for_each(&*storage.backend, &storage.chunks, &stopping, Err, |id, _| each(id))
         .map_err(|error| error.to_string())?;
     Ok(found)
@@ -253,7 +267,13 @@ fn remove(upkeep: &Upkeep, slice: Slice, removals: &[Removal]) -> Result<(u64, u
             break;
         }
         let before = UNIX_EPOCH + Duration::from_millis(removal.before_ms);
-        if upkeep.inner.storage.chunks.remove_older(removal.id, before).map_err(|error| error.to_string())? {
+        if upkeep
+            .inner
+            .storage
+            .chunks
+            .remove_older(removal.id, before)
+            .map_err(|error| error.to_string())?
+        {
             count += 1;
             bytes += u64::from(removal.bytes);
             let mut status = upkeep.inner.status.lock();
@@ -305,15 +325,23 @@ mod tests {
         let rig = Rig::new();
         rig.create("cont").await;
         for name in ["stays", "refused", "asked"] {
-            assert_eq!(rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status, 201);
+            assert_eq!(
+                rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status,
+                201
+            );
         }
         let delete = async |name| {
-            assert_eq!(rig.send("DELETE", &format!("/acct/cont/{name}"), &[], b"").await.status, 202);
+            assert_eq!(
+                rig.send("DELETE", &format!("/acct/cont/{name}"), &[], b"").await.status,
+                202
+            );
         };
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(Identity::ephemeral(), listen)).await.unwrap();
-        let settings =
-            Settings { every: Duration::from_secs(3_600), ..Settings::of_grace(Duration::from_secs(2)) };
+        let settings = Settings {
+            every: Duration::from_secs(3_600),
+            ..Settings::of_grace(Duration::from_secs(2))
+        };
         let chunks = rig.api.storage.chunks.clone();
         let others = Arc::new(Others::default);
         let farewells = Farewells::default();
@@ -323,7 +351,8 @@ mod tests {
         upkeep.start();
 
         delete("refused").await;
-        let write = || chunks.clone().with_room(Arc::new(Full)).group().add(b"new", Position::Whole);
+        let write =
+            || chunks.clone().with_room(Arc::new(Full)).group().add(b"new", Position::Whole);
         assert!(matches!(write(), Err(Error::Full(_))));
         until(&upkeep, |status| status.collected == 1 && !status.collection.running).await;
 

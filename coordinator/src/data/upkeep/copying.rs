@@ -1,5 +1,5 @@
-//! Fetches the copies that repair decided on. Most files are small, so network and disk latency dominate. Chunks are therefore fetched
-//! concurrently and synced in groups.
+//! Fetches the copies that repair decided on. Most files are small, so network and disk latency
+//! dominate. Chunks are therefore fetched concurrently and synced in groups.
 
 use crate::clock;
 use lote_shared::chunks::store::Group;
@@ -9,16 +9,18 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The number of fetching threads, each with one chunk in memory. An equal number of request slots stays free for clients that read missing
-/// chunks ([`super::super::replicas`]).
+/// The number of fetching threads, each with one chunk in memory. An equal number of request slots
+/// stays free for clients that read missing chunks ([`super::super::replicas`]).
 const TOGETHER: usize = 4;
 /// The number of copies that a thread syncs together.
 const GROUP: usize = 16;
-/// Pause of a thread after each copy. While clients write the pause lasts as long as the copy took, so that half of the threads are idle.
+/// Pause of a thread after each copy. While clients write the pause lasts as long as the copy took,
+/// so that half of the threads are idle.
 const PAUSE: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The result of copying some chunks. A chunk that was neither copied nor failed is left for a later pass.
+/// The result of copying some chunks. A chunk that was neither copied nor failed is left for a
+/// later pass.
 #[derive(Debug, Default)]
 pub(super) struct Copied {
     pub made: BTreeSet<ChunkId>,
@@ -26,8 +28,13 @@ pub(super) struct Copied {
     pub failed: Option<(ChunkId, Error)>,
 }
 
-/// Fetches these chunks into the store. Starts no further chunk once `goes_on` returns false. Blocks.
-pub(super) fn copy(store: &ChunkStore, ids: &[ChunkId], goes_on: &(dyn Fn() -> bool + Sync)) -> Copied {
+/// Fetches these chunks into the store. Starts no further chunk once `goes_on` returns false.
+/// Blocks.
+pub(super) fn copy(
+    store: &ChunkStore,
+    ids: &[ChunkId],
+    goes_on: &(dyn Fn() -> bool + Sync),
+) -> Copied {
     let next = AtomicUsize::new(0);
     let copied = Mutex::new(Copied::default());
     let take = || ids.get(next.fetch_add(1, Ordering::Relaxed)).copied().filter(|_| goes_on());
@@ -77,7 +84,8 @@ mod tests {
     use lote_shared::chunks::store::Elsewhere;
     use std::sync::Arc;
 
-    /// A mock that serves the chunks numbered below 100, and records the peak number of concurrent requests.
+    /// A mock that serves the chunks numbered below 100, and records the peak number of concurrent
+    /// requests.
     #[derive(Debug, Default)]
     struct Others {
         asked: AtomicUsize,
@@ -93,7 +101,8 @@ mod tests {
     impl Elsewhere for Others {
         fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
             self.most.fetch_max(self.asked.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-            // The first request waits for a second one, so that they overlap even on a slow machine.
+            // The first request waits for a second one, so that they overlap even on a slow
+            // machine.
             for _ in 0..30_000 {
                 if self.most.load(Ordering::Relaxed) > 1 {
                     break;
@@ -101,7 +110,10 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(1));
             }
             self.asked.fetch_sub(1, Ordering::Relaxed);
-            (0..100).map(chunk).find(|(found, ..)| *found == id).map(|(_, seal, bytes)| (bytes, seal))
+            (0..100)
+                .map(chunk)
+                .find(|(found, ..)| *found == id)
+                .map(|(_, seal, bytes)| (bytes, seal))
         }
     }
 

@@ -1,4 +1,5 @@
-//! One pass of repair. It finds the holders of every referenced chunk, and the chunks that depend on leaving coordinators.
+//! One pass of repair. It finds the holders of every referenced chunk, and the chunks that depend
+//! on leaving coordinators.
 
 use super::super::copies::RepairCounts;
 use super::super::others::Others;
@@ -20,7 +21,8 @@ use tokio::runtime::Handle;
 const COPIED_MAX: usize = 64;
 /// Maximum size of the sample that estimates how often the same chunk is referenced.
 const SAMPLE_MAX: usize = 16 * 1024;
-/// Maximum number of missing chunks that are checked again before they count as lost. Further chunks count as lost at once.
+/// Maximum number of missing chunks that are checked again before they count as lost. Further
+/// chunks count as lost at once.
 const SUSPECTS_MAX: usize = 64 * 1024;
 /// Maximum number of unreadable files that the report names.
 const NAMED_MAX: usize = 8;
@@ -36,7 +38,8 @@ pub(super) async fn pass(
         // Skip repair: this coordinator is leaving, so copies made here would not count.
         return Ok(());
     }
-    // Bring the local state up to date first: a stale state would refer to chunks that were collected long ago.
+    // Bring the local state up to date first: a stale state would refer to chunks that were
+    // collected long ago.
     upkeep.inner.storage.backend.linearize().await.map_err(behind)?;
     let work = upkeep.clone();
     let mut silent = std::mem::take(silence);
@@ -62,7 +65,8 @@ struct Pass<'a> {
     silence: &'a mut Silence<PeerId>,
     copying: &'a mut Duration,
     others: Others,
-    /// Whether the set of coordinators that keep chunks has changed during the pass, which makes the pass useless.
+    /// Whether the set of coordinators that keep chunks has changed during the pass, which makes
+    /// the pass useless.
     is_outdated: Rc<Cell<bool>>,
     /// The coordinators that should hold chunks, this one first.
     peers: Vec<PeerId>,
@@ -74,9 +78,11 @@ struct Pass<'a> {
     open: BTreeMap<PeerId, PeerConversation>,
     /// Chunks, each with the number of copies that it needs.
     batch: Vec<(ChunkId, u8)>,
-    /// Chunks that no coordinator holds. They are checked again before they count as lost, because their files may have been deleted.
+    /// Chunks that no coordinator holds. They are checked again before they count as lost, because
+    /// their files may have been deleted.
     suspects: BTreeSet<ChunkId>,
-    /// Whether to report a chunk that no coordinator has as lost, instead of adding it to `suspects` for a second check.
+    /// Whether to report a chunk that no coordinator has as lost, instead of adding it to
+    /// `suspects` for a second check.
     believes: bool,
     /// The first chunk that is lost.
     lost: Option<ChunkId>,
@@ -106,7 +112,9 @@ impl Unreadable {
                 source: chunks::Error::Missing(id) | chunks::Error::Damaged { id, .. },
                 ..
             } => self.lists.push(*id),
-            references::Error::List { source: chunks::Error::BadList { .. }, .. } => self.useless += 1,
+            references::Error::List { source: chunks::Error::BadList { .. }, .. } => {
+                self.useless += 1
+            }
             _ => self.unclear += 1,
         }
         if self.named.len() < NAMED_MAX {
@@ -154,9 +162,11 @@ impl<'a> Pass<'a> {
         if !self.suspects.is_empty() || !unreadable.named.is_empty() {
             unreadable = self.look_again()?;
         }
-        if !self.leaving.is_empty() && (unreadable.unclear > 0 || self.may_be_somewhere(&unreadable.lists)) {
-            // The chunks of unreadable lists were not checked, so leaving coordinators must stay, except those that count as permanently
-            // lost.
+        if !self.leaving.is_empty()
+            && (unreadable.unclear > 0 || self.may_be_somewhere(&unreadable.lists))
+        {
+            // The chunks of unreadable lists were not checked, so leaving coordinators must stay,
+            // except those that count as permanently lost.
             for peer in self.leaving.keys().copied().collect::<Vec<_>>() {
                 let is_there = self.ask(peer, &[]).is_some();
                 if let Some(needed) = self.leaving.get_mut(&peer).filter(|_| is_there) {
@@ -170,7 +180,9 @@ impl<'a> Pass<'a> {
         self.check_end()?;
         self.found.lost += unreadable.useless;
         self.found.unclear += unreadable.unclear;
-        if let Some(chunk) = self.lost.filter(|_| self.found.lost > self.upkeep.inner.known.get().lost) {
+        if let Some(chunk) =
+            self.lost.filter(|_| self.found.lost > self.upkeep.inner.known.get().lost)
+        {
             let lost = self.found.lost;
             tracing::error!(%chunk, lost, "no coordinator has this chunk of a stored file");
         }
@@ -199,7 +211,8 @@ impl<'a> Pass<'a> {
             Ok(())
         };
         let each = |id, copies| each(self, id, copies);
-        // Do not keep a local copy of a chunk list fetched from another coordinator: only `judge` decides where copies go.
+        // Do not keep a local copy of a chunk list fetched from another coordinator: only `judge`
+        // decides where copies go.
         let chunks = storage.chunks.without_keeping();
         let walked = references::for_each(&*storage.backend, &chunks, &stopping, note, each);
         self.check_end()?;
@@ -213,16 +226,15 @@ impl<'a> Pass<'a> {
             return Err("the coordinator stops".to_owned());
         }
         if self.is_outdated.get() {
-            return Err(
-                "the coordinators or the number of copies have changed, so everything is looked at again"
-                    .to_owned(),
-            );
+            return Err("the coordinators or the number of copies have changed, so everything is \
+                        looked at again"
+                .to_owned());
         }
         Ok(())
     }
 
-    /// Checks the missing chunks again. Files are deleted during a pass, so a missing chunk is lost only if it is still
-    /// referenced.
+    /// Checks the missing chunks again. Files are deleted during a pass, so a missing chunk is lost
+    /// only if it is still referenced.
     fn look_again(&mut self) -> Result<Unreadable, String> {
         let backend = self.upkeep.inner.storage.backend.clone();
         self.runtime.block_on(backend.linearize()).map_err(behind)?;
@@ -260,10 +272,12 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Whether any of these chunk lists may still exist: a coordinator holds the list, or did not answer.
+    /// Whether any of these chunk lists may still exist: a coordinator holds the list, or did not
+    /// answer.
     fn may_be_somewhere(&mut self, lists: &[ChunkId]) -> bool {
         let store = self.upkeep.inner.storage.chunks.local();
-        let others: Vec<PeerId> = self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
+        let others: Vec<PeerId> =
+            self.peers.iter().skip(1).chain(self.leaving.keys()).copied().collect();
         let mut may_have = |peer, some: &[ChunkId]| {
             let said = self.ask(peer, some);
             said.is_some_and(|said| said.iter().any(|holding| *holding != Holding::Lacks))
@@ -281,7 +295,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Asks which coordinators hold the batch's chunks, and makes the copies assigned to this coordinator.
+    /// Asks which coordinators hold the batch's chunks, and makes the copies assigned to this
+    /// coordinator.
     fn look(&mut self) {
         if !self.is_of_use() {
             return;
@@ -313,13 +328,16 @@ impl<'a> Pass<'a> {
         let names: Vec<&[u8]> = peers.iter().map(Vec::as_slice).collect();
         let mut copied = Vec::new();
         for (at, (id, copies)) in wanted.iter().enumerate() {
-            let said: Vec<Holding> = answers.iter().filter_map(|said| said.get(at).copied()).collect();
-            let left: Vec<Holding> = leaving.iter().filter_map(|(_, said)| said.get(at).copied()).collect();
+            let said: Vec<Holding> =
+                answers.iter().filter_map(|said| said.get(at).copied()).collect();
+            let left: Vec<Holding> =
+                leaving.iter().filter_map(|(_, said)| said.get(at).copied()).collect();
             let verdict = judge(*id, *copies, &names, &said, &left);
             match &verdict {
                 Verdict::Enough => {
                     let holding = said.iter().filter(|said| **said == Holding::Holds).count();
-                    self.found.unclear += u64::from(holding < names.len().min(usize::from(*copies)));
+                    self.found.unclear +=
+                        u64::from(holding < names.len().min(usize::from(*copies)));
                 }
                 Verdict::Unknown => self.found.unclear += 1,
                 Verdict::Lost if self.believes || self.suspects.len() >= SUSPECTS_MAX => {
@@ -384,7 +402,8 @@ impl<'a> Pass<'a> {
         copied.made
     }
 
-    /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts as gone.
+    /// Asks `peer` which chunks it holds; `None` if it has been silent for so long that it counts
+    /// as gone.
     fn ask(&mut self, peer: PeerId, ids: &[ChunkId]) -> Option<Vec<Holding>> {
         if self.quiet.contains(&peer) {
             return self.silent(peer, ids, "it did not answer before");
@@ -396,7 +415,8 @@ impl<'a> Pass<'a> {
                 Some(held.into_iter().map(holding).collect())
             }
             Ok(_) => self.silent(peer, ids, "its answer makes no sense"),
-            // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and do not count the peer as gone.
+            // The peer is reachable but does not serve repair yet. Treat its chunks as unknown, and
+            // do not count the peer as gone.
             Err(asking::Error::Open(OpenError::NotServed)) if !self.leaving.contains_key(&peer) => {
                 self.trouble = Some(format!(
                     "{peer} does not take part in repair yet: it is starting, or needs an upgrade"
@@ -416,7 +436,11 @@ impl<'a> Pass<'a> {
         (!gone).then(|| vec![Holding::Silent; ids.len()])
     }
 
-    async fn answer(&mut self, peer: PeerId, request: &Request) -> Result<Vec<bool>, asking::Error> {
+    async fn answer(
+        &mut self,
+        peer: PeerId,
+        request: &Request,
+    ) -> Result<Vec<bool>, asking::Error> {
         let mut asked = match self.open.remove(&peer) {
             Some(asked) => asked,
             None => PeerConversation::open(&self.upkeep.inner.network, peer).await?,
@@ -435,8 +459,8 @@ fn holding(holds: bool) -> Holding {
     if holds { Holding::Holds } else { Holding::Lacks }
 }
 
-/// Estimates how often the same chunk is referenced, by sampling the chunks whose hashes have enough zero bits. Hashes are uniform, so the
-/// sample is representative.
+/// Estimates how often the same chunk is referenced, by sampling the chunks whose hashes have
+/// enough zero bits. Hashes are uniform, so the sample is representative.
 #[derive(Debug, Default)]
 struct Sample {
     bits: u32,
@@ -484,7 +508,8 @@ mod tests {
     use lote_shared::network::{Config, Identity, Network};
     use std::sync::Arc;
 
-    /// Returns an `Upkeep` that is not started, with the blob records of `rig` and the given chunk store.
+    /// Returns an `Upkeep` that is not started, with the blob records of `rig` and the given chunk
+    /// store.
     async fn newcomer(rig: &Rig, chunks: ChunkStore) -> Upkeep {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let network = Network::start(Config::new(Identity::ephemeral(), listen)).await.unwrap();
@@ -500,7 +525,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         rig.create("cont").await;
         for name in ["before", "during", "lost"] {
-            assert_eq!(rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status, 201);
+            assert_eq!(
+                rig.put(&format!("/acct/cont/{name}"), &[], name.as_bytes()).await.status,
+                201
+            );
         }
         rig.local.behind.lock().extend(["before", "during"].map(|blob| BlobAction::Delete {
             container: "cont".to_owned(),
@@ -508,7 +536,9 @@ mod tests {
             condition: Condition::default(),
         }));
         let upkeep = newcomer(&rig, ChunkStore::open(folder.path()).unwrap()).await;
-        pass(&upkeep, Others::default(), &mut Silence::default(), &mut Duration::default()).await.unwrap();
+        pass(&upkeep, Others::default(), &mut Silence::default(), &mut Duration::default())
+            .await
+            .unwrap();
         assert_eq!((upkeep.status().references, upkeep.status().lost), (2, 1));
     }
 
@@ -529,7 +559,8 @@ mod tests {
         assert_eq!(rig.put("/acct/cont/large", &[], &vec![7; CHUNK + 1]).await.status, 201);
         let here = ChunkStore::open(folder.path()).unwrap();
         let upkeep =
-            newcomer(&rig, here.with_elsewhere(Arc::new(Other(rig.api.storage.chunks.clone())))).await;
+            newcomer(&rig, here.with_elsewhere(Arc::new(Other(rig.api.storage.chunks.clone()))))
+                .await;
         let runtime = Handle::current();
         let mut silence = Silence::default();
         let mut copying = Duration::ZERO;

@@ -33,7 +33,9 @@ fn verify(upkeep: &Upkeep, pause: Duration) -> Result<(), String> {
             match store.read(id) {
                 // Ignore a missing chunk: garbage collection may have removed it during the pass.
                 Ok(_) | Err(Error::Missing(_)) => {}
-                Err(Error::Damaged { .. }) => upkeep.inner.status.lock().damaged = store.damaged_count(),
+                Err(Error::Damaged { .. }) => {
+                    upkeep.inner.status.lock().damaged = store.damaged_count()
+                }
                 // Continue with the remaining chunks.
                 Err(error) => trouble = Err(format!("chunk {id} cannot be read: {error}")),
             }

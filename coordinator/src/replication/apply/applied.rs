@@ -1,4 +1,5 @@
-//! The state's applied position in the log. It is stored in the same batch as the rows of each applied entry.
+//! The state's applied position in the log. It is stored in the same batch as the rows of each
+//! applied entry.
 
 use crate::replication::folder::log::EntryId;
 use crate::replication::types::{Member, MemberId, MembershipRow, from_id, stored_membership};
@@ -20,7 +21,8 @@ pub struct Applied {
     pub now: Timestamp,
     pub membership_id: Option<EntryId>,
     pub membership: MembershipRow,
-    /// Hash over all rows written by all entries so far, in order: equal on all replicas at the same entry.
+    /// Hash over all rows written by all entries so far, in order: equal on all replicas at the
+    /// same entry.
     pub hash: [u8; 32],
 }
 
@@ -115,7 +117,11 @@ impl Applied {
 
     #[cfg(test)]
     pub fn at_index(index: u64) -> Applied {
-        Applied { id: Some(EntryId { term: 1, node: 1, index }), now: Timestamp(index), ..Applied::default() }
+        Applied {
+            id: Some(EntryId { term: 1, node: 1, index }),
+            now: Timestamp(index),
+            ..Applied::default()
+        }
     }
 }
 
@@ -131,7 +137,10 @@ mod tests {
             ..Applied::at_index(70)
         };
         assert_eq!(Applied::decode(&applied.encode().unwrap()).unwrap(), applied);
-        assert_eq!(Applied::decode(&Applied::default().encode().unwrap()).unwrap(), Applied::default());
+        assert_eq!(
+            Applied::decode(&Applied::default().encode().unwrap()).unwrap(),
+            Applied::default()
+        );
         assert!(Applied::decode(&[]).is_err());
     }
 
@@ -139,9 +148,9 @@ mod tests {
     fn the_hash_tells_rows_positions_and_their_order_apart() {
         let batch = |writes: &[(&str, Option<&str>)]| {
             let mut batch = Batch::default();
-            let rows = writes
-                .iter()
-                .map(|(key, value)| (key.as_bytes().to_vec(), value.map(|v| v.as_bytes().to_vec())));
+            let rows = writes.iter().map(|(key, value)| {
+                (key.as_bytes().to_vec(), value.map(|v| v.as_bytes().to_vec()))
+            });
             batch.writes = rows.collect();
             batch
         };

@@ -1,7 +1,9 @@
-//! Applies log entries to the state; builds and installs snapshots. No other code writes to the state machine or its store.
+//! Applies log entries to the state; builds and installs snapshots. No other code writes to the
+//! state machine or its store.
 //!
-//! An entry is applied once, because its position is stored in the same batch as its rows. An entry that cannot be decoded, or
-//! panics, stops this member with an error that names the entry. Skipping it would make the replicas differ.
+//! An entry is applied once, because its position is stored in the same batch as its rows. An entry
+//! that cannot be decoded, or panics, stops this member with an error that names the entry.
+//! Skipping it would make the replicas differ.
 
 use super::applied::Applied;
 use super::build::Build;
@@ -48,7 +50,8 @@ pub trait Home: Send + 'static {
     fn fresh(&mut self) -> Result<Arc<dyn Store>, Error>;
     /// Makes the store from the last call of `fresh` the current store, which a restart opens.
     fn adopt(&mut self) -> Result<(), Error>;
-    /// Deletes the store from the last call of `fresh`, unless `adopt` was called. All handles to that store must have been dropped.
+    /// Deletes the store from the last call of `fresh`, unless `adopt` was called. All handles to
+    /// that store must have been dropped.
     fn discard(&mut self);
 }
 
@@ -167,12 +170,25 @@ pub struct Applier<M> {
 
 impl<M: Machine> Applier<M> {
     /// Creates the applier. `machine` must already have loaded the state from its store.
-    pub fn open(machine: Arc<M>, home: Box<dyn Home>, snapshots: Snapshots) -> Result<Applier<M>, Error> {
+    pub fn open(
+        machine: Arc<M>,
+        home: Box<dyn Home>,
+        snapshots: Snapshots,
+    ) -> Result<Applier<M>, Error> {
         let applied = read_applied(&*machine.store())?;
         let view = Arc::new(View::default());
         view.set_applied(applied.clone());
         machine.set_voters(applied.membership.voters());
-        Ok(Applier { machine, home, snapshots, applied, view, build: None, builds: 0, prepared: None })
+        Ok(Applier {
+            machine,
+            home,
+            snapshots,
+            applied,
+            view,
+            build: None,
+            builds: 0,
+            prepared: None,
+        })
     }
 
     pub fn view(&self) -> Arc<View> {
@@ -247,8 +263,8 @@ impl<M: Machine> Applier<M> {
         }
         let count = replies.len();
         let answers = content.map_or(Some(Replies::new()), |content| content.answers(replies));
-        let answers =
-            answers.ok_or_else(|| failed(format!("{count} replies are not one to each command")))?;
+        let answers = answers
+            .ok_or_else(|| failed(format!("{count} replies are not one to each command")))?;
         self.set_applied(next);
         Ok(answers)
     }
@@ -274,7 +290,8 @@ impl<M: Machine> Applier<M> {
         self.build.as_mut()
     }
 
-    /// Starts a snapshot build: from now on, the old values of changed rows are saved. Returns the build's number and the store to read.
+    /// Starts a snapshot build: from now on, the old values of changed rows are saved. Returns the
+    /// build's number and the store to read.
     pub(in crate::replication) fn start_build(&mut self) -> (u64, Arc<dyn Store>) {
         let store = self.machine.store();
         self.builds += 1;
@@ -294,7 +311,8 @@ impl<M: Machine> Applier<M> {
         self.snapshots.receiving()
     }
 
-    /// Creates an empty store for a received snapshot. The caller passes the store to [`Applier::prepared`] or discards it.
+    /// Creates an empty store for a received snapshot. The caller passes the store to
+    /// [`Applier::prepared`] or discards it.
     pub fn fresh(&mut self) -> Result<Arc<dyn Store>, Error> {
         self.check_running()?;
         self.home.fresh()
@@ -311,8 +329,8 @@ impl<M: Machine> Applier<M> {
         self.home.discard();
     }
 
-    /// Replaces the state with a snapshot's, using the prepared store or filling a fresh one. Aborts a running build of a
-    /// snapshot.
+    /// Replaces the state with a snapshot's, using the prepared store or filling a fresh one.
+    /// Aborts a running build of a snapshot.
     pub fn install(&mut self, expected: &str, file: &SnapshotFile) -> Result<(), Error> {
         self.check_running()?;
         let prepared = self.prepared.take().filter(|(position, _)| position.name() == expected);
@@ -324,7 +342,10 @@ impl<M: Machine> Applier<M> {
             }
         };
         if position.name() != expected {
-            return Err(Error::OtherSnapshot { found: position.name(), expected: expected.to_owned() });
+            return Err(Error::OtherSnapshot {
+                found: position.name(),
+                expected: expected.to_owned(),
+            });
         }
         check_position(&*fresh, &position)?;
         self.snapshots.adopt(position.clone(), file)?;
@@ -353,8 +374,9 @@ pub fn check_position(store: &dyn Store, position: &Applied) -> Result<(), Error
 pub fn read_applied(store: &dyn Store) -> Result<Applied, store::Error> {
     match store.get(&Applied::key())? {
         None => Ok(Applied::default()),
-        Some(bytes) => Applied::decode(&bytes)
-            .map_err(|error| store::Error::Damaged(format!("the applied position is unreadable: {error}"))),
+        Some(bytes) => Applied::decode(&bytes).map_err(|error| {
+            store::Error::Damaged(format!("the applied position is unreadable: {error}"))
+        }),
     }
 }
 

@@ -10,14 +10,17 @@
 //! finish ─────────────────────────────────────────────────────► sync, name, flush the store
 //! end ──────────────────────► it is the current one
 //! ```
-//! An entry waits for at most one slice (a batch of rows, see [`SLICE`]), and the apply thread never waits for the disk between entries.
-//! The saved old value of a changed row takes memory until the build has read that row, so slices grow with the saved rows, up to
-//! [`SLICE_GROWTH`] times. If the saved rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees memory. The build is not
-//! aborted, because under constant load it would never succeed, and the log would grow for ever.
+//! An entry waits for at most one slice (a batch of rows, see [`SLICE`]), and the apply thread
+//! never waits for the disk between entries. The saved old value of a changed row takes memory
+//! until the build has read that row, so slices grow with the saved rows, up to [`SLICE_GROWTH`]
+//! times. If the saved rows still reach [`KEPT_BYTES_MAX`], entries wait until a slice frees
+//! memory. The build is not aborted, because under constant load it would never succeed, and the
+//! log would grow for ever.
 //!
-//! Installing a snapshot aborts the build, because the frozen rows are no longer this member's state. A full disk aborts it too;
-//! the old snapshot stays, and the build is retried after a pause. openraft is not informed: it would treat an error as fatal,
-//! and would ask again at once if it got the old snapshot.
+//! Installing a snapshot aborts the build, because the frozen rows are no longer this member's
+//! state. A full disk aborts it too; the old snapshot stays, and the build is retried after a
+//! pause. openraft is not informed: it would treat an error as fatal, and would ask again at once
+//! if it got the old snapshot.
 
 use super::applied::Applied;
 use super::applier::{Applier, Error, View};
@@ -31,11 +34,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The amount of rows that a snapshot build reads in one step, which takes a millisecond or two. The amount grows while the build holds
-/// copies of changed rows.
+/// The amount of rows that a snapshot build reads in one step, which takes a millisecond or two.
+/// The amount grows while the build holds copies of changed rows.
 const SLICE: SliceMax = SliceMax { rows: 1_024, bytes: 256 * 1024 };
 const SLICE_GROWTH: usize = 8;
-/// Applying pauses while the build's copies of changed rows exceed this many bytes. One batch can overshoot the limit.
+/// Applying pauses while the build's copies of changed rows exceed this many bytes. One batch can
+/// overshoot the limit.
 const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The first pause after a build failed on a full disk. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -92,15 +96,18 @@ impl Build {
     }
 }
 
-/// The size limit of the next batch of rows to read. The limit grows with `kept_bytes`, the size of the saved old row values.
+/// The size limit of the next batch of rows to read. The limit grows with `kept_bytes`, the size of
+/// the saved old row values.
 fn slice_max(kept_bytes: usize) -> SliceMax {
-    let grow =
-        |base: usize| base + base * (SLICE_GROWTH - 1) * kept_bytes.min(KEPT_BYTES_MAX) / KEPT_BYTES_MAX;
+    let grow = |base: usize| {
+        base + base * (SLICE_GROWTH - 1) * kept_bytes.min(KEPT_BYTES_MAX) / KEPT_BYTES_MAX
+    };
     SliceMax { rows: grow(SLICE.rows), bytes: grow(SLICE.bytes) }
 }
 
 impl<M: Machine> Applier<M> {
-    /// Takes a point-in-time view of the rows for a new snapshot. Returns `None` if the current snapshot is already at this position.
+    /// Takes a point-in-time view of the rows for a new snapshot. Returns `None` if the current
+    /// snapshot is already at this position.
     pub fn begin_build(&mut self) -> Result<Option<SnapshotBuild>, Error> {
         self.check_running()?;
         let position = self.applied().clone();
@@ -123,7 +130,8 @@ impl<M: Machine> Applier<M> {
         }
     }
 
-    /// Stops saving old rows. A finished file becomes the current snapshot, unless a newer snapshot exists. Returns the obsolete file.
+    /// Stops saving old rows. A finished file becomes the current snapshot, unless a newer snapshot
+    /// exists. Returns the obsolete file.
     pub fn end_build(&mut self, number: u64, built: Option<(Applied, PathBuf)>) -> Option<PathBuf> {
         self.drop_build(number);
         built.and_then(|(position, path)| self.snapshots_mut().keep(position, path))
@@ -141,8 +149,8 @@ impl Drop for Release {
 
 type Current = Option<(SnapshotMeta<MemberId, Member>, SnapshotFile)>;
 
-/// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. A state machine without its own thread cannot
-/// wait, so on a full disk it returns the old snapshot.
+/// Builds a snapshot, waiting for disk space if necessary, and returns the newest snapshot. A state
+/// machine without its own thread cannot wait, so on a full disk it returns the old snapshot.
 pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Error> {
     loop {
         match try_build(machine).await {
@@ -152,7 +160,8 @@ pub async fn build<M: Machine>(machine: &StateMachine<M>) -> Result<Current, Err
             }
             Err(error) if is_passing(&error) => {
                 let failures = machine.view().set_trouble(Some(error.to_string()));
-                let pause = PAUSE_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(PAUSE_MAX);
+                let pause =
+                    PAUSE_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(PAUSE_MAX);
                 let again_in_s = pause.as_secs();
                 tracing::warn!(%error, again_in_s, "could not write a snapshot; the old one and the log are kept, and it is tried again");
                 if !machine.pause(pause).await {
@@ -193,7 +202,8 @@ async fn try_build<M: Machine>(machine: &StateMachine<M>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes the snapshot file in batches of rows. Returns the path, or `None` if an installed snapshot superseded the build.
+/// Writes the snapshot file in batches of rows. Returns the path, or `None` if an installed
+/// snapshot superseded the build.
 async fn write_slices<M: Machine>(
     machine: &StateMachine<M>,
     number: u64,

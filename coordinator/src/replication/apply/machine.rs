@@ -2,17 +2,19 @@
 
 use crate::engine::Engine;
 use crate::replication::types::MemberId;
-use crate::state::{Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp, keys, version};
+use crate::state::{
+    Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp, keys, version,
+};
 use crate::store::{self, Store, SwitchStore, Write};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// A state machine that applies commands and keeps its state in a store. The coordinator's is [`EngineMachine`]; tests and the simulator
-/// use smaller machines.
+/// A state machine that applies commands and keeps its state in a store. The coordinator's is
+/// [`EngineMachine`]; tests and the simulator use smaller machines.
 pub trait Machine: Send + Sync + 'static {
-    /// Applies one entry's commands and writes their rows, together with those that `position` adds, as one batch.
-    /// Answers each command, in order. Called by one thread only.
+    /// Applies one entry's commands and writes their rows, together with those that `position`
+    /// adds, as one batch. Answers each command, in order. Called by one thread only.
     fn apply(
         &self,
         stamp: Stamp,
@@ -20,20 +22,21 @@ pub trait Machine: Send + Sync + 'static {
         position: &mut dyn FnMut(&Batch) -> Vec<Write>,
     ) -> Result<Vec<Reply>, store::Error>;
 
-    /// Receives the voters as of the last applied entry: at the start, after a load, and after each change. There are two sets during a
-    /// membership change.
+    /// Receives the voters as of the last applied entry: at the start, after a load, and after each
+    /// change. There are two sets during a membership change.
     fn set_voters(&self, _voters: &[BTreeSet<MemberId>]) {}
 
     /// Returns the store that holds the state's rows.
     fn store(&self) -> Arc<dyn Store>;
 
-    /// The cluster version of the applied state. Replication writes a new format only once this version guarantees that all members can
-    /// read it.
+    /// The cluster version of the applied state. Replication writes a new format only once this
+    /// version guarantees that all members can read it.
     fn version(&self) -> ClusterVersion {
         version::OLDEST
     }
 
-    /// Replaces the whole state with the content of `store`, and uses that store from now on. An error changes nothing.
+    /// Replaces the whole state with the content of `store`, and uses that store from now on. An
+    /// error changes nothing.
     fn load(&self, store: Arc<dyn Store>) -> Result<(), LoadError>;
 }
 
@@ -43,7 +46,8 @@ pub struct EngineMachine {
     engine: Engine,
     /// The store that the engine was made with.
     store: Arc<SwitchStore>,
-    /// A copy of [`Cluster::clock_offset_ms`], which the driver reads without the lock of the state.
+    /// A copy of [`Cluster::clock_offset_ms`], which the driver reads without the lock of the
+    /// state.
     pub clock_offset_ms: Arc<AtomicI64>,
 }
 
@@ -106,8 +110,9 @@ pub(in crate::replication) fn load_cluster(store: &dyn Store) -> Result<Cluster,
         }
         Ok(None)
     };
-    let hot =
-        std::iter::from_fn(|| next_hot().map_err(|why| failure = Some(LoadError::Inconsistent(why))).ok()?);
+    let hot = std::iter::from_fn(|| {
+        next_hot().map_err(|why| failure = Some(LoadError::Inconsistent(why))).ok()?
+    });
     let cluster = Cluster::load(hot);
     match failure {
         Some(failure) => Err(failure),

@@ -4,8 +4,9 @@
 //! magic │ version u32 │ position: length u32, bytes │ rows: key length u32, value length u32, key, value │ …
 //! end: u32::MAX, row count u64 │ blake3 of everything before, 32 bytes                     (little-endian)
 //! ```
-//! A file is written under a temporary name, synced, renamed, and its name synced ([`writer`]): a file with the final
-//! name is whole. It is still verified in full before anything is taken from it. Only the newest is kept ([`folder`]).
+//! A file is written under a temporary name, synced, renamed, and its name synced ([`writer`]): a
+//! file with the final name is whole. It is still verified in full before anything is taken from
+//! it. Only the newest is kept ([`folder`]).
 
 mod folder;
 mod writer;
@@ -54,15 +55,16 @@ impl Error {
     fn io(path: &Path, source: io::Error) -> Error {
         let path = path.to_owned();
         match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
-                Error::NoRoom { path }
-            }
+            io::ErrorKind::StorageFull
+            | io::ErrorKind::QuotaExceeded
+            | io::ErrorKind::FileTooLarge => Error::NoRoom { path },
             _ => Error::Io { path, source },
         }
     }
 }
 
-/// Verifies a snapshot's hash and returns its position. This runs at every start, so it does not parse the rows.
+/// Verifies a snapshot's hash and returns its position. This runs at every start, so it does not
+/// parse the rows.
 pub fn verify(file: &SnapshotFile) -> Result<Applied, Error> {
     let Reader { path, mut input, position, .. } = Reader::open(&file.path)?;
     let mut is_whole = || -> io::Result<bool> {
@@ -144,8 +146,10 @@ impl Reader {
     fn open(path: &Path) -> Result<Reader, Error> {
         let path = path.to_owned();
         let file = File::open(&path).map_err(|source| Error::Io { path: path.clone(), source })?;
-        let mut input =
-            Hashing { inner: BufReader::with_capacity(1 << 20, file), hasher: blake3::Hasher::new() };
+        let mut input = Hashing {
+            inner: BufReader::with_capacity(1 << 20, file),
+            hasher: blake3::Hasher::new(),
+        };
         let mut magic = [0; 8];
         let mut head = || -> io::Result<(u32, u32)> {
             input.read_exact(&mut magic)?;
@@ -177,7 +181,10 @@ impl Reader {
         }
         let value_length = self.input.read_u32().map_err(|error| short(&path, error))?;
         if key_length > KEY_MAX || value_length > VALUE_MAX {
-            return Err(Error::Damaged { path, why: format!("row {} has an impossible size", self.rows) });
+            return Err(Error::Damaged {
+                path,
+                why: format!("row {} has an impossible size", self.rows),
+            });
         }
         let mut key = vec![0; key_length as usize];
         let mut value = vec![0; value_length as usize];
@@ -197,7 +204,8 @@ impl Reader {
         let mut hash = [0; HASH_SIZE];
         self.input.inner.read_exact(&mut hash).map_err(short)?;
         let more = self.input.inner.read(&mut [0]).map_err(short)?;
-        let damaged = |why: &str| Err(Error::Damaged { path: self.path.clone(), why: why.to_owned() });
+        let damaged =
+            |why: &str| Err(Error::Damaged { path: self.path.clone(), why: why.to_owned() });
         if hash != *expected.as_bytes() {
             return damaged("its hash does not match");
         }

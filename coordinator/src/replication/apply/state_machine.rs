@@ -1,6 +1,8 @@
-//! Implements openraft's state machine with the [`Applier`], which runs on its own thread (or inline, for the simulator).
+//! Implements openraft's state machine with the [`Applier`], which runs on its own thread (or
+//! inline, for the simulator).
 //!
-//! Log entries and the steps of a snapshot build ([`super::build`]) share one queue, so they never run concurrently.
+//! Log entries and the steps of a snapshot build ([`super::build`]) share one queue, so they never
+//! run concurrently.
 
 use super::applied::Applied;
 use super::applier::{self, Applier, Error, View};
@@ -12,8 +14,8 @@ use crate::replication::folder::room::Room;
 use crate::replication::types::{Member, MemberId, Replies, Types};
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    AnyError, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError, StorageIOError,
-    StoredMembership,
+    AnyError, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
+    StorageIOError, StoredMembership,
 };
 use parking_lot::Mutex;
 use std::io;
@@ -22,8 +24,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Maximum number of requests queued for the applier. It is never reached: openraft and its snapshot builder each wait for an answer before
-/// they ask again.
+/// Maximum number of requests queued for the applier. It is never reached: openraft and its
+/// snapshot builder each wait for an answer before they ask again.
 const JOBS_MAX: usize = 64;
 
 type Job<M> = Box<dyn FnOnce(&mut Applier<M>) + Send>;
@@ -90,8 +92,8 @@ impl<M: Machine> StateMachine<M> {
         &self.room
     }
 
-    /// Loads a received, verified snapshot into a fresh store, so that the install is quick and cannot run out of space. openraft treats a
-    /// failed install as fatal.
+    /// Loads a received, verified snapshot into a fresh store, so that the install is quick and
+    /// cannot run out of space. openraft treats a failed install as fatal.
     pub async fn prepare(&self, file: SnapshotFile) -> Result<Applied, Error> {
         let fresh = self.call(Applier::fresh).await?;
         let store = fresh.clone();
@@ -122,7 +124,9 @@ impl<M: Machine> StateMachine<M> {
         self.call(give).await?;
         match (position, failure) {
             (Some(position), _) => Ok(position),
-            (None, failure) => Err(failure.unwrap_or_else(|| Error::Home("nothing was prepared".to_owned()))),
+            (None, failure) => {
+                Err(failure.unwrap_or_else(|| Error::Home("nothing was prepared".to_owned())))
+            }
         }
     }
 
@@ -201,7 +205,8 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
 
     async fn applied_state(
         &mut self,
-    ) -> Result<(Option<LogId<MemberId>>, StoredMembership<MemberId, Member>), StorageError<MemberId>> {
+    ) -> Result<(Option<LogId<MemberId>>, StoredMembership<MemberId, Member>), StorageError<MemberId>>
+    {
         let applied = self.view.applied();
         Ok((applied.log_id(), applied.stored_membership()))
     }
@@ -213,8 +218,9 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
     {
         let entries: Vec<openraft::Entry<C>> = entries.into_iter().collect();
         self.view.unpressed().await;
-        let apply =
-            move |applier: &mut Applier<M>| entries.iter().map(|entry| applier.apply(entry)).collect();
+        let apply = move |applier: &mut Applier<M>| {
+            entries.iter().map(|entry| applier.apply(entry)).collect()
+        };
         self.call(apply).await.map_err(write_error)
     }
 
@@ -222,7 +228,9 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError<MemberId>> {
+    async fn begin_receiving_snapshot(
+        &mut self,
+    ) -> Result<Box<SnapshotFile>, StorageError<MemberId>> {
         let file = self.call(|applier| Ok(applier.receiving())).await.map_err(write_error)?;
         Ok(Box::new(file))
     }
@@ -236,8 +244,11 @@ impl<C: Types, M: Machine> RaftStateMachine<C> for StateMachine<M> {
         self.call(move |applier| applier.install(&expected, &snapshot)).await.map_err(write_error)
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError<MemberId>> {
-        let current = self.call(|applier| Ok(applier.current_snapshot())).await.map_err(read_error)?;
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<Snapshot<C>>, StorageError<MemberId>> {
+        let current =
+            self.call(|applier| Ok(applier.current_snapshot())).await.map_err(read_error)?;
         Ok(current.map(|(meta, file)| Snapshot { meta, snapshot: Box::new(file) }))
     }
 }

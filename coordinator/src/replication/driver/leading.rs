@@ -1,4 +1,5 @@
-//! Tracks the leader that this member knows, and decides when this member may call itself the leader.
+//! Tracks the leader that this member knows, and decides when this member may call itself the
+//! leader.
 
 use super::{Destination, Driver, Metrics, TermAndLeader};
 use crate::leadership::{Leader, Leadership};
@@ -14,13 +15,16 @@ impl<C: Types> Driver<C> {
             return Destination::Here(reign);
         }
         match metrics.current_leader {
-            Some(leader) if leader != metrics.id => Destination::There((metrics.vote.leader_id.term, leader)),
+            Some(leader) if leader != metrics.id => {
+                Destination::There((metrics.vote.leader_id.term, leader))
+            }
             _ => Destination::Nowhere,
         }
     }
 
-    /// Whether this member should stop leading, because its disk is full or its clock is wrong. The member then answers no reads either: a
-    /// read sends heartbeats, which would keep the other members from electing a new leader.
+    /// Whether this member should stop leading, because its disk is full or its clock is wrong. The
+    /// member then answers no reads either: a read sends heartbeats, which would keep the other
+    /// members from electing a new leader.
     pub(super) fn steps_back(&self, metrics: &Metrics) -> bool {
         let is_told_to = self.gate.as_ref().is_some_and(Gate::steps_back);
         is_told_to && metrics.membership_config.membership().voter_ids().count() > 1
@@ -35,7 +39,8 @@ impl<C: Types> Driver<C> {
 
     pub(super) fn on_settled(&mut self, is_settled: bool, metrics: &Metrics) {
         let Some((reign, _)) = self.settling.take() else { return };
-        // Announce the leadership only if this member still leads. Otherwise the next check of Raft's metrics handles the change.
+        // Announce the leadership only if this member still leads. Otherwise the next check of
+        // Raft's metrics handles the change.
         if is_settled && reign_led(metrics) == Some(reign) {
             tracing::info!(term = reign.0, "this coordinator is the leader");
             self.settled = Some(reign);
@@ -60,10 +65,12 @@ impl<C: Types> Driver<C> {
     }
 }
 
-/// Returns the term and this member's id if Raft has elected this member, even if the leadership is not announced yet.
+/// Returns the term and this member's id if Raft has elected this member, even if the leadership is
+/// not announced yet.
 pub(super) fn reign_led(metrics: &Metrics) -> Option<TermAndLeader> {
     let vote = &metrics.vote;
-    let leads =
-        metrics.state == ServerState::Leader && vote.committed && vote.leader_id.node_id == metrics.id;
+    let leads = metrics.state == ServerState::Leader
+        && vote.committed
+        && vote.leader_id.node_id == metrics.id;
     leads.then_some((vote.leader_id.term, metrics.id))
 }

@@ -1,4 +1,5 @@
-//! Batches of commands: takes them from the queue, writes them to the log or forwards them to the leader, and answers the callers.
+//! Batches of commands: takes them from the queue, writes them to the log or forwards them to the
+//! leader, and answers the callers.
 
 use super::{DUE_MAX, Destination, Driver, Metrics, RETRY_AFTER};
 use crate::replication::due::Due;
@@ -11,7 +12,8 @@ use futures::future::BoxFuture;
 use lote_shared::model::Timestamp;
 use tokio::time::Instant;
 
-/// The result of a batch: the log index by which all of it is applied, and the replies. `None` if the outcome is unknown.
+/// The result of a batch: the log index by which all of it is applied, and the replies. `None` if
+/// the outcome is unknown.
 pub(super) type BatchResult = Option<(u64, Vec<Reply>)>;
 
 /// A batch in flight.
@@ -22,7 +24,11 @@ pub(super) struct BatchInFlight {
 }
 
 impl<C: Types> Driver<C> {
-    pub(super) fn take_off(&mut self, place: Destination, metrics: &Metrics) -> Option<BatchInFlight> {
+    pub(super) fn take_off(
+        &mut self,
+        place: Destination,
+        metrics: &Metrics,
+    ) -> Option<BatchInFlight> {
         if place == Destination::Nowhere || self.waiting.is_empty() || self.due.len() >= DUE_MAX {
             return None;
         }
@@ -86,7 +92,8 @@ impl<C: Types> Driver<C> {
 /// Builds one log entry from the commands of these items.
 fn entry_of(items: &[QueuedProposal], now: Timestamp) -> Payload {
     let term = items.iter().find_map(QueuedProposal::term);
-    let commands = items.iter().flat_map(|item| item.commands().iter().map(|command| (command, item.term())));
+    let commands =
+        items.iter().flat_map(|item| item.commands().iter().map(|command| (command, item.term())));
     let commands: Vec<(&[u8], bool)> =
         commands.map(|(command, fence)| (&*command.0, fence.is_some())).collect();
     Payload::fenced(now, term, commands.into_iter())

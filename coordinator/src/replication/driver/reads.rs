@@ -1,4 +1,5 @@
-//! Read-index requests, which find the log index that a read must wait for. One request serves all reads that arrived before it was sent.
+//! Read-index requests, which find the log index that a read must wait for. One request serves all
+//! reads that arrived before it was sent.
 
 use super::leading::reign_led;
 use super::{Destination, Driver, Metrics, RETRY_AFTER};
@@ -19,7 +20,9 @@ pub(super) struct Question {
 
 impl<C: Types> Driver<C> {
     pub(super) fn ask(&mut self, place: Destination, metrics: &Metrics) -> Option<Question> {
-        if place == Destination::Nowhere || (self.reads.is_empty() && self.forwarded_reads.is_empty()) {
+        if place == Destination::Nowhere
+            || (self.reads.is_empty() && self.forwarded_reads.is_empty())
+        {
             return None;
         }
         let answer: BoxFuture<'static, Option<u64>> = match place {
@@ -27,7 +30,8 @@ impl<C: Types> Driver<C> {
                 let raft = self.parts.raft.clone();
                 Box::pin(async move {
                     let asked = raft.get_read_log_id().await;
-                    // Terms only grow, so an unchanged term proves that the quorum answered in that term.
+                    // Terms only grow, so an unchanged term proves that the quorum answered in that
+                    // term.
                     let same = reign_led(&raft.server_metrics().borrow()) == Some(reign);
                     asked.ok().filter(|_| same).map(|(read, _)| read.map_or(0, |id| id.index))
                 })
@@ -54,7 +58,8 @@ impl<C: Types> Driver<C> {
                 for answer in forwarded {
                     let _ = answer.send(EngineAnswer::Index(index));
                 }
-                let deadline = own.iter().map(|read| read.deadline).max().unwrap_or_else(Instant::now);
+                let deadline =
+                    own.iter().map(|read| read.deadline).max().unwrap_or_else(Instant::now);
                 self.push_due(Due { index, deadline, replies: Vec::new(), reads: own });
             }
             None => {

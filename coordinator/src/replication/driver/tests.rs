@@ -115,7 +115,8 @@ async fn the_same_member_elected_anew_in_between_changes_nothing_for_its_old_ter
 
     let fenced = rig.ask(Some(term), "of the old term").await;
     let free = rig.ask(None, "of any term").await;
-    // The driver still has Raft's metrics from before the election, so the driver's own check of the term accepts both proposals.
+    // The driver still has Raft's metrics from before the election, so the driver's own check of
+    // the term accepts both proposals.
     rig.elect_again().await;
     rig.driver.advance(&before, reached);
     assert!(rig.driver.waiting.is_empty() && rig.driver.flight.is_some());

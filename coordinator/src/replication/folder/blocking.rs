@@ -13,7 +13,10 @@ pub enum Blocking {
 
 impl Blocking {
     /// Runs `work`. An error means that it panicked or the runtime ended.
-    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
         match self {
             Blocking::OnThreads => Ok(tokio::task::spawn_blocking(work).await?),
             // Yield to other tasks, as waiting for a blocking thread would.

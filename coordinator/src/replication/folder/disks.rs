@@ -1,4 +1,5 @@
-//! Abstracts the disk that holds a member's folder, so that the simulator can supply disks that are slow, fill up and lose unsynced writes.
+//! Abstracts the disk that holds a member's folder, so that the simulator can supply disks that are
+//! slow, fill up and lose unsynced writes.
 
 use super::Folder;
 use super::log::{self, Log};
@@ -18,7 +19,8 @@ pub trait Disks: Debug + Send + Sync + 'static {
     fn open_store(&self, path: &Path) -> Result<Arc<dyn Store>, store::Error>;
     /// Returns the free and total bytes of the disk that holds `folder`.
     fn measure(&self, folder: &Path) -> io::Result<(u64, u64)>;
-    /// Finds the largest file near a member's folder, apart from the cluster's own data. Blocks during the search.
+    /// Finds the largest file near a member's folder, apart from the cluster's own data. Blocks
+    /// during the search.
     fn largest(&self, _folder: &Path) -> Option<String> {
         None
     }

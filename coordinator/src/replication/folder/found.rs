@@ -4,9 +4,10 @@
 //! recovering.new/raft/   being written           recovering/raft/   whole, about to be put in place
 //! replaced/              what was there before; the latest only
 //! ```
-//! The new folder has a snapshot at the state's position, a log that begins after the snapshot, and a new member number. The snapshot
-//! lists only that member, so the old members are never contacted. A crash leaves either the old folder, or a `recovering` folder that
-//! blocks the start until [`finish`] moves it into place.
+//! The new folder has a snapshot at the state's position, a log that begins after the snapshot, and
+//! a new member number. The snapshot lists only that member, so the old members are never
+//! contacted. A crash leaves either the old folder, or a `recovering` folder that blocks the start
+//! until [`finish`] moves it into place.
 
 use super::log::disk::{create_folder, sync_folder};
 use super::log::{self, FolderDisk, Log, Vote};
@@ -41,11 +42,15 @@ pub(in crate::replication) fn members(applied: &Applied) -> BTreeSet<MemberId> {
 fn alone(applied: &Applied, member: MemberId) -> Applied {
     let nodes = BTreeMap::from([(member, Member::default())]);
     let membership = Membership::new(vec![BTreeSet::from([member])], nodes);
-    Applied { membership_id: applied.id, membership: MembershipRow::from(&membership), ..applied.clone() }
+    Applied {
+        membership_id: applied.id,
+        membership: MembershipRow::from(&membership),
+        ..applied.clone()
+    }
 }
 
-/// Sets the folder up as a new cluster. `store` holds the state as of `applied`, and its applied position is updated. `term` is the
-/// greatest term that any member may have seen.
+/// Sets the folder up as a new cluster. `store` holds the state as of `applied`, and its applied
+/// position is updated. `term` is the greatest term that any member may have seen.
 pub(in crate::replication) fn found(
     root: &Path,
     member: MemberId,
@@ -60,7 +65,10 @@ pub(in crate::replication) fn found(
     let log_folder = raft.join("log");
     let open_log = |may_create| -> Result<Log, Error> {
         let disk = FolderDisk::open(&log_folder).map_err(io_error(&log_folder))?;
-        Ok(Log::open(Arc::new(disk), &log::Options { inline: true, may_create, ..log::Options::default() })?)
+        Ok(Log::open(
+            Arc::new(disk),
+            &log::Options { inline: true, may_create, ..log::Options::default() },
+        )?)
     };
     let log = open_log(true)?;
     if let Some(id) = applied.id {
@@ -68,7 +76,10 @@ pub(in crate::replication) fn found(
         let row = position.encode().map_err(|error| Error::Raft(error.to_string()))?;
         store.write(&[(Applied::key(), Some(row))])?;
         Snapshots::open(&raft.join("snapshots"))?.build(&position, store)?;
-        log.save_vote(Vote { term: term.max(id.term), node: member, committed: false }, Box::new(drop))?;
+        log.save_vote(
+            Vote { term: term.max(id.term), node: member, committed: false },
+            Box::new(drop),
+        )?;
         log.purge(id, Box::new(drop))?;
     }
     log.close();
@@ -78,7 +89,9 @@ pub(in crate::replication) fn found(
         || written.last != applied.id
         || written.vote.is_some() != applied.id.is_some()
     {
-        return Err(Error::Raft(format!("the new log does not say what was written to it: {written:?}")));
+        return Err(Error::Raft(format!(
+            "the new log does not say what was written to it: {written:?}"
+        )));
     }
     write_member(&raft.join("member"), member)?;
     sync_folder(&raft).map_err(io_error(&raft))?;
@@ -89,8 +102,8 @@ pub(in crate::replication) fn found(
     finish(root)
 }
 
-/// Moves the prepared folder into place. The old state is moved away first, because with the new log it would bring the old
-/// members back.
+/// Moves the prepared folder into place. The old state is moved away first, because with the new
+/// log it would bring the old members back.
 pub(in crate::replication) fn finish(root: &Path) -> Result<(), Error> {
     let ready = root.join(READY);
     let replaced = root.join(REPLACED);

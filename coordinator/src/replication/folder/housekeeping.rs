@@ -1,5 +1,6 @@
-//! Keeps the log short. openraft triggers snapshots only by entry count. A cluster of ten million tasks would then rewrite all tasks every
-//! few seconds, and a few large entries would fill the disk.
+//! Keeps the log short. openraft triggers snapshots only by entry count. A cluster of ten million
+//! tasks would then rewrite all tasks every few seconds, and a few large entries would fill the
+//! disk.
 
 use super::log::Log;
 use crate::replication::apply::machine::Machine;
@@ -14,8 +15,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Makes a snapshot and purges the entries that it covers whenever the log outgrows the last snapshot, within the given bounds.
-/// Ends with Raft.
+/// Makes a snapshot and purges the entries that it covers whenever the log outgrows the last
+/// snapshot, within the given bounds. Ends with Raft.
 pub async fn keep_log_short<C: Types, M: Machine>(
     raft: Raft<C>,
     log: Arc<Log>,
@@ -23,7 +24,8 @@ pub async fn keep_log_short<C: Types, M: Machine>(
     bytes: RangeInclusive<u64>,
 ) {
     let mut metrics = raft.metrics();
-    // Set when the log is still too large after a snapshot, so that the few retained entries must be purged too.
+    // Set when the log is still too large after a snapshot, so that the few retained entries must
+    // be purged too.
     let mut keeps_none = false;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -44,10 +46,12 @@ pub async fn keep_log_short<C: Types, M: Machine>(
             let snapshot = loop {
                 let reached = metrics.wait_for(|metrics| metrics.snapshot >= Some(applied));
                 let reached = tokio::time::timeout(ASK_AGAIN_AFTER, reached).await;
-                let reached = reached.map(|metrics| metrics.ok().and_then(|metrics| metrics.snapshot));
+                let reached =
+                    reached.map(|metrics| metrics.ok().and_then(|metrics| metrics.snapshot));
                 match reached {
                     Ok(snapshot) => break snapshot,
-                    // Ask again: Raft ignores the trigger during another build, and the disk may have been full.
+                    // Ask again: Raft ignores the trigger during another build, and the disk may
+                    // have been full.
                     Err(_) => raft.trigger().snapshot().await?,
                 }
             };
@@ -68,6 +72,7 @@ pub async fn keep_log_short<C: Types, M: Machine>(
 async fn snapshot_bytes<M: Machine>(machine: &StateMachine<M>) -> u64 {
     let current = machine.call(|applier| Ok(applier.current_snapshot())).await;
     let Some((_, file)) = current.ok().flatten() else { return 0 };
-    let size = machine.blocking(move || std::fs::metadata(file.path).map_or(0, |found| found.len())).await;
+    let size =
+        machine.blocking(move || std::fs::metadata(file.path).map_or(0, |found| found.len())).await;
     size.unwrap_or(0)
 }

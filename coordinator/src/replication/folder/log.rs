@@ -1,13 +1,15 @@
-//! The Raft log and vote of this member: our own journal of segment files. It is the cluster's source of truth.
+//! The Raft log and vote of this member: our own journal of segment files. It is the cluster's
+//! source of truth.
 //!
 //! ```text
 //! append, vote, committed, truncate, purge ──► Index (memory, at once)
 //!                                         └──► queue ──► writer thread: one write, one fdatasync ──► callbacks
 //! read ◄── Index: recent entries from memory, older ones from their place in a file
 //! ```
-//! Every change goes through one queue and becomes a journal record. So votes and entries become durable in submission order, and several
-//! requests share a sync. On opening, `recover` truncates a torn write beyond the sync mark, and reports any other damage with its file
-//! and offset. `segment` defines the file layout, and `record` the record layout.
+//! Every change goes through one queue and becomes a journal record. So votes and entries become
+//! durable in submission order, and several requests share a sync. On opening, `recover` truncates
+//! a torn write beyond the sync mark, and reports any other damage with its file and offset.
+//! `segment` defines the file layout, and `record` the record layout.
 //!
 //! A write survives a crash once its callback has reported success.
 
@@ -51,8 +53,8 @@ pub enum Error {
     #[error("log file `{file}` is damaged at offset {offset}: {why}; see `lote recover`")]
     Damaged { file: String, offset: u64, why: String },
     #[error(
-        "log file `{file}` ends at offset {end}, but was on stable storage up to {mark}: acknowledged writes are lost; \
-         see `lote recover`"
+        "log file `{file}` ends at offset {end}, but was on stable storage up to {mark}: \
+         acknowledged writes are lost; see `lote recover`"
     )]
     BehindMark { file: String, end: u64, mark: u64 },
     #[error("log file `{file}` is missing: acknowledged writes are lost; see `lote recover`")]
@@ -88,7 +90,8 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Bytes of recent entries kept in memory.
     pub cache_bytes: usize,
-    /// Whether each call writes synchronously, without a writer thread. Used for deterministic simulation.
+    /// Whether each call writes synchronously, without a writer thread. Used for deterministic
+    /// simulation.
     pub inline: bool,
     /// Whether a missing log is created. If false, a missing log counts as data loss.
     pub may_create: bool,
@@ -150,7 +153,8 @@ impl Shared {
 }
 
 enum Way {
-    /// A writer thread and its queue. The queue needs no bound: Raft has one append in flight, and other requests are tiny.
+    /// A writer thread and its queue. The queue needs no bound: Raft has one append in flight, and
+    /// other requests are tiny.
     Thread(Option<mpsc::Sender<Op>>, Option<std::thread::JoinHandle<()>>),
     Inline(Box<Writer>),
     ByHand(Hand),
@@ -197,7 +201,8 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
         segments: recovered.segments,
         segment_bytes: options.segment_bytes,
     };
-    // The records just read may be only in the page cache, so sync them before they count as durable.
+    // The records just read may be only in the page cache, so sync them before they count as
+    // durable.
     writer.settle();
     if let Some(failure) = shared.failure() {
         return Err(failure);
@@ -208,8 +213,8 @@ fn open_writer(disk: Arc<dyn Disk>, options: &Options) -> Result<Writer, Error> 
 /// An open log, which is closed on drop.
 pub struct Log {
     shared: Arc<Shared>,
-    /// The route by which requests reach the writer. Locked while a record is indexed and queued, so that the index and the queue see
-    /// records in the same order.
+    /// The route by which requests reach the writer. Locked while a record is indexed and queued,
+    /// so that the index and the queue see records in the same order.
     way: Mutex<Way>,
 }
 
@@ -229,7 +234,8 @@ impl Log {
         } else {
             #[expect(
                 clippy::disallowed_methods,
-                reason = "Raft has one append under way and everything else is tiny; a full queue would stop Raft's thread while it holds the lock of `way`"
+                reason = "Raft has one append under way and everything else is tiny; a full queue \
+                          would stop Raft's thread while it holds the lock of `way`"
             )]
             let (queue, work) = mpsc::channel();
             let thread = std::thread::Builder::new()
@@ -255,7 +261,10 @@ impl Log {
 
     pub fn counts(&self) -> Counts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Counts { syncs: load(&self.shared.counters.syncs), bytes: load(&self.shared.counters.bytes) }
+        Counts {
+            syncs: load(&self.shared.counters.syncs),
+            bytes: load(&self.shared.counters.bytes),
+        }
     }
 
     /// Size of all segments on disk.
@@ -268,10 +277,12 @@ impl Log {
         self.shared.index.lock().entries()
     }
 
-    /// Appends entries with consecutive indexes. They can be read when this returns; `done` is called when they are durable.
+    /// Appends entries with consecutive indexes. They can be read when this returns; `done` is
+    /// called when they are durable.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), Error> {
         let limit = record::SIZE_MAX - record::ENTRY_BODY_AT;
-        if let Some(size) = entries.iter().map(|entry| entry.body.len()).find(|size| *size > limit) {
+        if let Some(size) = entries.iter().map(|entry| entry.body.len()).find(|size| *size > limit)
+        {
             return Err(Error::TooLarge { size, limit });
         }
         self.submit(entries.into_iter().map(Record::Entry).collect(), true, Some(done))
@@ -284,7 +295,8 @@ impl Log {
 
     /// Records the commit position. It becomes durable with the next sync, or when the log is idle.
     pub fn save_committed(&self, committed: EntryId) -> Result<(), Error> {
-        // Never record a commit before its entry, so that a torn tail cannot lose the entry and keep the commit.
+        // Never record a commit before its entry, so that a torn tail cannot lose the entry and
+        // keep the commit.
         if self.state().last.is_none_or(|last| last.index < committed.index) {
             return Ok(());
         }
@@ -311,7 +323,8 @@ impl Log {
         self.submit(vec![Record::Truncate { from, last }], true, Some(done))
     }
 
-    /// Removes the entries up to `upto`, and deletes the segment files that no longer hold any entry.
+    /// Removes the entries up to `upto`, and deletes the segment files that no longer hold any
+    /// entry.
     pub fn purge(&self, upto: EntryId, done: Done) -> Result<(), Error> {
         self.submit(vec![Record::Purge(upto)], true, Some(done))
     }
@@ -355,9 +368,10 @@ impl Log {
         let damaged = |why: String| Error::Damaged { file: name, offset: place.offset, why };
         match record::decode_entry(&Bytes::from(bytes)) {
             Ok(entry) if entry.id == id => Ok(entry),
-            Ok(entry) => {
-                Err(damaged(format!("entry {} stands where {} was written", entry.id.index, id.index)))
-            }
+            Ok(entry) => Err(damaged(format!(
+                "entry {} stands where {} was written",
+                entry.id.index, id.index
+            ))),
             Err(flaw) => Err(damaged(flaw.to_string())),
         }
     }

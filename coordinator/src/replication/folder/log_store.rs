@@ -7,7 +7,8 @@ use super::log::{self, Log, Vote};
 use crate::replication::types::{self, MemberId, Types};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
-    AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError, Vote as RaftVote,
+    AnyError, LogId, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
+    Vote as RaftVote,
 };
 use std::fmt::Debug;
 use std::io;
@@ -31,8 +32,9 @@ impl LogStore {
         LogStore { log, me: None }
     }
 
-    /// Wraps the log so that a former leader must stand for election again. openraft would let that member resume its old term at once.
-    /// With an outdated copy of its disk, the member would then reuse indexes for other entries.
+    /// Wraps the log so that a former leader must stand for election again. openraft would let that
+    /// member resume its old term at once. With an outdated copy of its disk, the member would then
+    /// reuse indexes for other entries.
     pub fn of_member(log: Arc<Log>, me: MemberId) -> LogStore {
         LogStore { log, me: Some(me) }
     }
@@ -119,8 +121,11 @@ impl<C: Types> RaftLogStorage<C> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote<MemberId>) -> Result<(), StorageError<MemberId>> {
-        let vote =
-            Vote { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed };
+        let vote = Vote {
+            term: vote.leader_id.term,
+            node: vote.leader_id.node_id,
+            committed: vote.committed,
+        };
         durable(|done| self.log.save_vote(vote, done)).await
     }
 
@@ -148,7 +153,11 @@ impl<C: Types> RaftLogStorage<C> for LogStore {
         Ok(self.log.state().committed.map(types::from_id))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<C>) -> Result<(), StorageError<MemberId>>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<C>,
+    ) -> Result<(), StorageError<MemberId>>
     where
         I: IntoIterator<Item = C::Entry> + OptionalSend,
         I::IntoIter: OptionalSend,

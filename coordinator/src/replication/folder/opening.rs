@@ -16,17 +16,20 @@ use std::sync::Arc;
 /// The number of the first member of a cluster.
 pub const FIRST_MEMBER: MemberId = 1;
 
-/// An opened folder whose state is loaded into memory. It is returned together with its [`Applier`].
+/// An opened folder whose state is loaded into memory. It is returned together with its
+/// [`Applier`].
 pub struct Opened {
     pub member: MemberId,
     pub log: Arc<Log>,
-    /// The source of entry timestamps. It continues from the greatest timestamp in the log or the state.
+    /// The source of entry timestamps. It continues from the greatest timestamp in the log or the
+    /// state.
     pub clock: ClockCore,
     /// The locked data folder. Dropped last, because the lock keeps other processes out.
     pub folder: Folder,
 }
 
-/// Opens an existing folder, or sets up a new one as `start` says. Loads the stored state into the machine.
+/// Opens an existing folder, or sets up a new one as `start` says. Loads the stored state into the
+/// machine.
 pub fn open<M: Machine>(
     config: &Config,
     start: &Start,
@@ -37,8 +40,8 @@ pub fn open<M: Machine>(
     room::make_way(&config.folder);
     let known = folder.member()?;
     let member = match (known, start) {
-        // Refuse a lower member number, which means that the folder predates this join. A higher number is valid: the folder was recovered
-        // after the join.
+        // Refuse a lower member number, which means that the folder predates this join. A higher
+        // number is valid: the folder was recovered after the join.
         (Some(found), Start::Join { member }) if found < *member => {
             return Err(Error::OtherMember { path: config.folder.clone(), found, asked: *member });
         }
@@ -64,12 +67,13 @@ pub fn open<M: Machine>(
     let mut states = folder.states(disks.clone())?;
     let state = log.state();
     let snapshot = snapshots.current().and_then(|(applied, _)| applied.id);
-    // If the snapshot is ahead of the log, its install was interrupted, so the state must reach the snapshot. A received snapshot is stored
-    // before the state is replaced and the log is purged.
+    // If the snapshot is ahead of the log, its install was interrupted, so the state must reach the
+    // snapshot. A received snapshot is stored before the state is replaced and the log is purged.
     let begin = if snapshot > state.last { snapshot } else { state.purged };
     states.open_state(begin, &snapshots, |store| Ok(machine.load(store)?))?;
     snapshots.drop_before(state.purged)?;
-    // Record the cluster version, so that older builds refuse this folder. `versions` records later upgrades.
+    // Record the cluster version, so that older builds refuse this folder. `versions` records later
+    // upgrades.
     note_version(&config.folder, machine.version())?;
     let applier = Applier::open(machine, Box::new(states), snapshots)?;
     check_log(&state, applier.applied().id, snapshot)?;
@@ -77,9 +81,13 @@ pub fn open<M: Machine>(
     Ok((Opened { member, log, clock, folder }, applier))
 }
 
-/// Checks that the log is not behind the state, apart from entries that a snapshot brought. A log that is behind is an outdated copy, so
-/// its vote cannot be trusted either.
-fn check_log(log: &log::State, applied: Option<EntryId>, snapshot: Option<EntryId>) -> Result<(), Error> {
+/// Checks that the log is not behind the state, apart from entries that a snapshot brought. A log
+/// that is behind is an outdated copy, so its vote cannot be trusted either.
+fn check_log(
+    log: &log::State,
+    applied: Option<EntryId>,
+    snapshot: Option<EntryId>,
+) -> Result<(), Error> {
     let is_behind = applied > log.last && snapshot < applied;
     let has_voted = applied.is_none_or(|id| log.vote.is_some_and(|vote| vote.term >= id.term));
     if is_behind || !has_voted {
@@ -97,9 +105,12 @@ fn last_stamp<M: Machine>(log: &Log, applier: &Applier<M>) -> Result<Timestamp, 
     for index in (first..end).rev() {
         for entry in log.read(index..index + 1, usize::MAX)? {
             let failed = |why: String| Error::Apply(applier::Error::Entry { index, why });
-            let entry = types::from_log::<TypeConfig>(&entry).map_err(|error| failed(error.to_string()))?;
+            let entry =
+                types::from_log::<TypeConfig>(&entry).map_err(|error| failed(error.to_string()))?;
             if let EntryPayload::Normal(payload) = &entry.payload {
-                return Ok(applied.now.max(payload.now().map_err(|error| failed(error.to_string()))?));
+                return Ok(applied
+                    .now
+                    .max(payload.now().map_err(|error| failed(error.to_string()))?));
             }
         }
     }

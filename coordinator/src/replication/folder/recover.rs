@@ -1,8 +1,10 @@
-//! `lote recover --force-single`: turns the newest readable state in a folder into a single-member cluster, under a new member number.
+//! `lote recover --force-single`: turns the newest readable state in a folder into a single-member
+//! cluster, under a new member number.
 //!
-//! The candidates are each valid snapshot, the stored state if it is valid, and the empty state. Recovery picks the candidate that reaches
-//! the highest index when the readable log entries after it are replayed, up to the first gap. Entries that reached no quorum are applied
-//! too, since no client has learnt that they failed.
+//! The candidates are each valid snapshot, the stored state if it is valid, and the empty state.
+//! Recovery picks the candidate that reaches the highest index when the readable log entries after
+//! it are replayed, up to the first gap. Entries that reached no quorum are applied too, since no
+//! client has learnt that they failed.
 
 use super::found::{self, found};
 use super::log::salvage::{Salvage, salvage};
@@ -35,7 +37,8 @@ pub struct Recovery {
     pub state_hash: String,
     /// Describes the source of the recovered state.
     pub source: String,
-    /// The last entry that the folder knows of, if recovery did not reach it. The entries in between are lost.
+    /// The last entry that the folder knows of, if recovery did not reach it. The entries in
+    /// between are lost.
     pub known_until: Option<u64>,
     /// A message for each damaged or missing part.
     pub flaws: Vec<String>,
@@ -97,12 +100,16 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         }
     }
     let candidates = candidates(root, &found_log, &mut flaws);
-    let best = candidates.into_iter().max_by_key(|candidate| (candidate.reach, candidate.applied.index()));
-    let Some(best) = best else { return Err(Error::Raft("there is nothing to recover".to_owned())) };
+    let best =
+        candidates.into_iter().max_by_key(|candidate| (candidate.reach, candidate.applied.index()));
+    let Some(best) = best else {
+        return Err(Error::Raft("there is nothing to recover".to_owned()));
+    };
     let source = best.source.clone();
     let (applied, store) = bring_forward(best, &found_log, &scratch.path, &mut flaws)?;
 
-    if applied.id.is_none() && (found_log.greatest.is_some() || known.as_ref().ok() != Some(&None)) {
+    if applied.id.is_none() && (found_log.greatest.is_some() || known.as_ref().ok() != Some(&None))
+    {
         return Err(Error::NothingLeft { path: root.to_owned() });
     }
     let greatest = found_log.greatest.map(|id| id.index);
@@ -123,15 +130,16 @@ pub fn force_single(root: &Path) -> Result<Recovery, Error> {
         return Ok(recovery);
     }
     let voted = found_log.vote.map(|vote| vote.node);
-    // Include the last member number recorded in the cluster state, which Raft may not know: an admitted member may have left before Raft
-    // added it.
+    // Include the last member number recorded in the cluster state, which Raft may not know: an
+    // admitted member may have left before Raft added it.
     let given = load_cluster(&*store).map_err(load_error(root))?.last_member();
     let numbers = members.into_iter().chain(known).chain(voted).chain([given]);
     let next = numbers.max().unwrap_or(0).checked_add(1);
     recovery.member =
         next.ok_or_else(|| Error::Raft("there is no number left for a new member".to_owned()))?;
     recovery.unchanged = false;
-    let term = found_log.vote.map_or(0, |vote| vote.term).max(found_log.greatest.map_or(0, |id| id.term));
+    let term =
+        found_log.vote.map_or(0, |vote| vote.term).max(found_log.greatest.map_or(0, |id| id.term));
     found(root, recovery.member, term, &applied, &*store)?;
     Ok(recovery)
 }
@@ -263,12 +271,13 @@ fn bring_forward(
         let end = reach.map_or(0, |reach| reach + 1);
         let mut stuck = None;
         for entry in (first..end).map_while(|index| log.entries.get(&index)) {
-            let applied =
-                types::from_log::<TypeConfig>(entry).map_err(|error| error.to_string()).and_then(|entry| {
+            let applied = types::from_log::<TypeConfig>(entry)
+                .map_err(|error| error.to_string())
+                .and_then(|entry| {
                     match applier.apply(&entry).map_err(Error::from) {
                         Ok(_) => Ok(Ok(())),
-                        // Abort the recovery: the entry is valid but needs another build, and stopping before it would lose all later
-                        // entries.
+                        // Abort the recovery: the entry is valid but needs another build, and
+                        // stopping before it would lose all later entries.
                         Err(error) if error.unsupported().is_some() => Ok(Err(error)),
                         Err(error) => Err(error.to_string()),
                     }
@@ -283,10 +292,13 @@ fn bring_forward(
         }
         match stuck {
             None => return Ok((applier.applied().clone(), store)),
-            // Start over and stop before the failed entry, which may be partly applied in memory and in the store.
+            // Start over and stop before the failed entry, which may be partly applied in memory
+            // and in the store.
             Some((index, why)) => {
                 flaws.push(format!("entry {index} cannot be applied: {why}"));
-                reach = index.checked_sub(1).filter(|before| Some(*before) >= candidate.applied.index());
+                reach = index
+                    .checked_sub(1)
+                    .filter(|before| Some(*before) >= candidate.applied.index());
             }
         }
     }

@@ -1,9 +1,11 @@
-//! Disk space: a member whose disk is nearly full pauses before a write fails, and resumes automatically.
+//! Disk space: a member whose disk is nearly full pauses before a write fails, and resumes
+//! automatically.
 //!
-//! [`next`] decides and is pure; [`watch_disk`] measures. While space is low, the member refuses proposals and the leader's entries, and
-//! asks for no votes. A leader stops sending heartbeats, so that the others elect a new one. The member also deletes the **ballast**, a
-//! file that only reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed even if another program has filled
-//! the disk.
+//! [`next`] decides and is pure; [`watch_disk`] measures. While space is low, the member refuses
+//! proposals and the leader's entries, and asks for no votes. A leader stops sending heartbeats, so
+//! that the others elect a new one. The member also deletes the **ballast**, a file that only
+//! reserves space. So unavoidable writes (a vote, the batch in flight, the store) succeed even if
+//! another program has filled the disk.
 
 use super::disks::{self, Disks};
 use crate::replication::skew::watch::Clocks;
@@ -28,7 +30,8 @@ const RESERVE_PART: u64 = 16;
 const BALLAST_BYTES: u64 = 8 * MIB;
 /// Disk space that uploads must leave free, in addition to [`RESERVE_BYTES`].
 const CONTENT_RESERVE_BYTES: u64 = 1024 * MIB;
-/// On a small disk, the additional space that uploads leave free is the disk's size divided by this number.
+/// On a small disk, the additional space that uploads leave free is the disk's size divided by this
+/// number.
 const CONTENT_RESERVE_PART: u64 = 8;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LARGEST_AGAIN: Duration = Duration::from_secs(10);
@@ -39,7 +42,8 @@ const BALLAST: &str = "ballast";
 struct Limits {
     /// The member pauses when free space falls below this.
     low: u64,
-    /// The member resumes at this much free space, which includes room to recreate the space-reserving (ballast) file.
+    /// The member resumes at this much free space, which includes room to recreate the
+    /// space-reserving (ballast) file.
     enough: u64,
     ballast: u64,
     /// Uploads are refused when free space falls below this.
@@ -55,7 +59,8 @@ impl Limits {
     }
 }
 
-/// Whether the member may write with `free` bytes left. The threshold depends on `had_room` (hysteresis).
+/// Whether the member may write with `free` bytes left. The threshold depends on `had_room`
+/// (hysteresis).
 fn next(had_room: bool, free: u64, limits: Limits) -> bool {
     free >= if had_room { limits.low } else { limits.enough }
 }
@@ -89,7 +94,8 @@ pub fn ballast(folder: &Path) -> PathBuf {
     folder.join(BALLAST)
 }
 
-/// Deletes the space-reserving file that a killed process left, because a start on a full disk needs the space.
+/// Deletes the space-reserving file that a killed process left, because a start on a full disk
+/// needs the space.
 pub fn make_way(folder: &Path) {
     Ballast { path: ballast(folder) }.give_up();
 }
@@ -106,14 +112,18 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates the disk space check, and the sender with which [`watch_disk`] publishes its measurements.
+    /// Creates the disk space check, and the sender with which [`watch_disk`] publishes its
+    /// measurements.
     pub fn new(
         disks: Arc<dyn Disks>,
         folder: &Path,
         clocks: watch::Receiver<Clocks>,
     ) -> (watch::Sender<bool>, Gate) {
         let (sender, has_room) = watch::channel(true);
-        (sender, Gate { disks, folder: folder.to_owned(), has_room, clocks, largest: Arc::default() })
+        (
+            sender,
+            Gate { disks, folder: folder.to_owned(), has_room, clocks, largest: Arc::default() },
+        )
     }
 
     /// Whether the last check found enough disk space.
@@ -121,12 +131,14 @@ impl Gate {
         *self.has_room.borrow()
     }
 
-    /// Whether this member should not lead, because the last check found too little disk space or its clock is wrong.
+    /// Whether this member should not lead, because the last check found too little disk space or
+    /// its clock is wrong.
     pub fn steps_back(&self) -> bool {
         !self.has_room() || !self.clocks.borrow().duty.leads
     }
 
-    /// Whether an entry may be written now. Measures the disk again, because it may have filled up since the last check.
+    /// Whether an entry may be written now. Measures the disk again, because it may have filled up
+    /// since the last check.
     pub fn is_open(&self) -> bool {
         let is_low = |(free, total)| !next(true, free, Limits::of(total));
         self.has_room() && !self.disks.measure(&self.folder).is_ok_and(is_low)
@@ -148,8 +160,8 @@ impl Gate {
         })
     }
 
-    /// Searches for the largest file whenever the disk is full. The search covers the folders next to the member's folder, where this
-    /// machine's workers keep their data.
+    /// Searches for the largest file whenever the disk is full. The search covers the folders next
+    /// to the member's folder, where this machine's workers keep their data.
     pub async fn watch_largest(self) {
         let mut has_room = self.has_room.clone();
         while has_room.wait_for(|has_room| !has_room).await.is_ok() {
@@ -163,7 +175,8 @@ impl Gate {
     }
 }
 
-/// Checks for space before a large write such as a snapshot, so that the write does not make this member pause.
+/// Checks for space before a large write such as a snapshot, so that the write does not make this
+/// member pause.
 #[derive(Clone)]
 pub struct Room(Arc<dyn Fn(u64) -> bool + Send + Sync>);
 
@@ -173,7 +186,8 @@ impl Room {
         let folder = folder.to_owned();
         // A disk that cannot be measured does not count as full.
         Room(Arc::new(move |bytes| {
-            let has = |(free, total): (u64, u64)| free >= Limits::of(total).low.saturating_add(bytes);
+            let has =
+                |(free, total): (u64, u64)| free >= Limits::of(total).low.saturating_add(bytes);
             disks.measure(&folder).map_or(true, has)
         }))
     }
@@ -200,7 +214,8 @@ impl fmt::Debug for Room {
     }
 }
 
-/// Checks disk space for uploads. Uploads are refused long before log entries are, because deleting files needs log entries.
+/// Checks disk space for uploads. Uploads are refused long before log entries are, because deleting
+/// files needs log entries.
 #[derive(Debug)]
 pub struct ContentRoom {
     folder: PathBuf,
@@ -218,8 +233,9 @@ impl ContentRoom {
             return Ok(());
         }
         Err(chunks::Error::Full(format!(
-            "The disk of this coordinator has {} MiB free, and {} MiB are kept for the records of the cluster. Delete blobs, \
-             whose room is free about a minute later, or make room on the disk.",
+            "The disk of this coordinator has {} MiB free, and {} MiB are kept for the records of \
+             the cluster. Delete blobs, whose room is free about a minute later, or make room on \
+             the disk.",
             free / MIB,
             kept.div_ceil(MIB)
         )))
@@ -233,8 +249,9 @@ impl chunks::store::Room for ContentRoom {
     }
 }
 
-/// Publishes whether there is disk space, and pauses or resumes Raft, until Raft ends. It also applies the restrictions for clock skew
-/// ([`crate::replication::skew`]), so that only one task changes Raft's runtime settings.
+/// Publishes whether there is disk space, and pauses or resumes Raft, until Raft ends. It also
+/// applies the restrictions for clock skew ([`crate::replication::skew`]), so that only one task
+/// changes Raft's runtime settings.
 pub async fn watch_disk<C: Types>(
     raft: Raft<C>,
     disks: Arc<dyn Disks>,
@@ -289,7 +306,10 @@ mod tests {
         for (total, low) in [(64 * MIB, 4 * MIB), (1024 * MIB, 64 * MIB), (u64::MAX, 64 * MIB)] {
             let limits = Limits::of(total);
             assert_eq!(limits.low, low);
-            assert!(limits.enough - limits.ballast > limits.low, "laying the ballast fills no disk");
+            assert!(
+                limits.enough - limits.ballast > limits.low,
+                "laying the ballast fills no disk"
+            );
             assert!(limits.ballast > 0 && limits.ballast < limits.low);
             for (had_room, free, expected) in [
                 (true, low, true),
@@ -298,7 +318,11 @@ mod tests {
                 (false, limits.enough - 1, false),
                 (false, limits.enough, true),
             ] {
-                assert_eq!(next(had_room, free, limits), expected, "{free} of {total} with {had_room}");
+                assert_eq!(
+                    next(had_room, free, limits),
+                    expected,
+                    "{free} of {total} with {had_room}"
+                );
             }
         }
     }
@@ -306,13 +330,19 @@ mod tests {
     #[test]
     fn content_ends_before_the_log_does() {
         let room = ContentRoom::below(Path::new("/data"));
-        for (total, kept) in [(64 * MIB, 12 * MIB), (4096 * MIB, 576 * MIB), (u64::MAX, 1088 * MIB)] {
-            assert!(kept > Limits::of(total).enough, "a log that was full goes on before content does");
+        for (total, kept) in [(64 * MIB, 12 * MIB), (4096 * MIB, 576 * MIB), (u64::MAX, 1088 * MIB)]
+        {
+            assert!(
+                kept > Limits::of(total).enough,
+                "a log that was full goes on before content does"
+            );
             assert!(room.judge(kept + 5, total, 5).is_ok());
             let refused = room.judge(kept + 4, total, 5).unwrap_err().to_string();
-            for expected in
-                ["The disk of this coordinator ", &format!("{} MiB free", kept / MIB), "Delete blobs"]
-            {
+            for expected in [
+                "The disk of this coordinator ",
+                &format!("{} MiB free", kept / MIB),
+                "Delete blobs",
+            ] {
                 assert!(refused.contains(expected), "{expected}: {refused}");
             }
         }

@@ -1,7 +1,7 @@
 //! Requests that a follower forwards to the leader, and the leader's handler for them.
 //!
-//! Only coordinators can open the stream, but its input is validated as if it were untrusted: a command that cannot be
-//! decoded would, once in the log, stop every member.
+//! Only coordinators can open the stream, but its input is validated as if it were untrusted: a
+//! command that cannot be decoded would, once in the log, stop every member.
 
 use super::wire::{WireBytes, WireId};
 use crate::replication::types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
@@ -21,7 +21,8 @@ pub const FORWARDED_MAX: usize = 64;
 pub enum EngineQuestion {
     /// Encoded commands, to be applied in this order.
     Propose(Vec<WireBytes>),
-    /// Asks for the log index up to which the sender must apply entries to see every write acknowledged so far.
+    /// Asks for the log index up to which the sender must apply entries to see every write
+    /// acknowledged so far.
     ReadIndex,
     /// Asks whether the receiver has also lost its connection to this leader.
     HasLost(MemberId),
@@ -36,9 +37,11 @@ pub enum EngineAnswer {
         replies: Vec<Reply>,
     },
     Index(u64),
-    /// This member is not, or no longer, the leader; the outcome of the proposed commands is unknown.
+    /// This member is not, or no longer, the leader; the outcome of the proposed commands is
+    /// unknown.
     NotLeading,
-    /// Whether this member has lost contact with the leader. Includes its last log entry, because the longest log should win the election.
+    /// Whether this member has lost contact with the leader. Includes its last log entry, because
+    /// the longest log should win the election.
     Lost {
         is_lost: bool,
         last: Option<WireId>,
@@ -70,9 +73,12 @@ pub async fn serve(stream: Stream, driver: mpsc::Sender<Forwarded>, has_lost: Ha
             EngineQuestion::ReadIndex => Ok(Forwarded::ReadIndex(answer)),
             EngineQuestion::HasLost(member) => Err(has_lost(member)),
         };
-        // Send to the driver here and not in the future, to preserve the order of a peer's proposals.
+        // Send to the driver here and not in the future, to preserve the order of a peer's
+        // proposals.
         let forwarded = forwarded.and_then(|forwarded| {
-            driver.try_send(forwarded).map_err(|_| EngineAnswer::Refused("too much is waiting".to_owned()))
+            driver
+                .try_send(forwarded)
+                .map_err(|_| EngineAnswer::Refused("too much is waiting".to_owned()))
         });
         async move {
             match forwarded {
@@ -104,13 +110,20 @@ mod tests {
 
     #[test]
     fn what_must_not_get_into_the_log_is_refused() {
-        let good = WireBytes(crate::replication::tests::toy::command("a").encode(NEWEST).unwrap().into());
+        let good =
+            WireBytes(crate::replication::tests::toy::command("a").encode(NEWEST).unwrap().into());
         assert_eq!(check(std::slice::from_ref(&good)), Ok(()));
         for (what, commands) in [
             ("none", vec![]),
             ("too many", vec![good.clone(); COMMANDS_MAX + 1]),
-            ("too large together", vec![WireBytes(vec![0; COMMAND_BYTES_MAX].into()), good.clone()]),
-            ("an unreadable one", vec![good.clone(), WireBytes(b"\x01\x01nonsense".as_slice().into())]),
+            (
+                "too large together",
+                vec![WireBytes(vec![0; COMMAND_BYTES_MAX].into()), good.clone()],
+            ),
+            (
+                "an unreadable one",
+                vec![good.clone(), WireBytes(b"\x01\x01nonsense".as_slice().into())],
+            ),
             ("an empty one", vec![WireBytes::default()]),
         ] {
             assert!(check(&commands).is_err(), "{what}");

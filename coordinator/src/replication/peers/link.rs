@@ -1,7 +1,8 @@
 //! Client and server side of a long-lived stream that carries numbered requests to a peer.
 //!
-//! A [`Link`] opens its stream at the first request, and again after the stream broke. A break fails all waiting requests, and
-//! their callers decide whether to retry. Answers come in any order, each with the number of its request.
+//! A [`Link`] opens its stream at the first request, and again after the stream broke. A break
+//! fails all waiting requests, and their callers decide whether to retry. Answers come in any
+//! order, each with the number of its request.
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -15,7 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of requests, or of answers, that wait to be written.
 const QUEUE_MAX: usize = 64;
-/// Maximum number of unanswered requests on one stream. Beyond this limit the peer is assumed to hang.
+/// Maximum number of unanswered requests on one stream. Beyond this limit the peer is assumed to
+/// hang.
 const OPEN_QUESTIONS_MAX: usize = 1_024;
 
 /// A request or a response, with the number that pairs them.
@@ -67,7 +69,8 @@ where
         Link { peer, calls, failure }
     }
 
-    /// Sends a request and waits for the answer without a timeout. The caller sets the limit, and may drop the future at any time.
+    /// Sends a request and waits for the answer without a timeout. The caller sets the limit, and
+    /// may drop the future at any time.
     pub async fn ask(&self, question: Q) -> Result<A, Unanswered> {
         let (answer, wait) = oneshot::channel();
         let unanswered = || Unanswered { peer: self.peer, why: self.failure.lock().clone() };
@@ -89,7 +92,9 @@ async fn keep_open<Q, A>(
     while let Some(first) = calls.recv().await {
         let mut first = Some(first);
         let broken = match network.open(peer, protocol).await {
-            Ok(stream) => converse(stream, &mut first, &mut calls).await.map_err(|error| error.to_string()),
+            Ok(stream) => {
+                converse(stream, &mut first, &mut calls).await.map_err(|error| error.to_string())
+            }
             Err(error) => Err(error.to_string()),
         };
         let Err(why) = broken else { return };
@@ -158,8 +163,8 @@ async fn converse<Q: Serialize, A: DeserializeOwned>(
     }
 }
 
-/// Answers a peer's requests until its stream ends. `answer` is called in their order, and up to `at_once_max` of its futures run
-/// at once.
+/// Answers a peer's requests until its stream ends. `answer` is called in their order, and up to
+/// `at_once_max` of its futures run at once.
 pub async fn answer_all<Q, A, F>(
     stream: Stream,
     at_once_max: usize,

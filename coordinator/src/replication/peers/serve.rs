@@ -1,8 +1,9 @@
 //! Serves the other members: receives entries, votes, snapshots and forwarded proposals.
 //!
-//! The network lets only coordinators open these streams. This module checks that the member number in a request belongs to the sending
-//! peer. An unknown member is accepted, because a new leader may have joined since, and a new member knows no others. A member without a
-//! peer id is accepted too, because a recovered cluster may name that peer in an entry after the snapshot.
+//! The network lets only coordinators open these streams. This module checks that the member number
+//! in a request belongs to the sending peer. An unknown member is accepted, because a new leader
+//! may have joined since, and a new member knows no others. A member without a peer id is accepted
+//! too, because a recovered cluster may name that peer in an entry after the snapshot.
 
 use super::forward::{self, Forwarded, HasLost};
 use super::link;
@@ -28,7 +29,8 @@ const AT_ONCE_MAX: usize = 32;
 pub struct Guard {
     pub gate: Gate,
     pub links: Arc<Links>,
-    /// Whether this member has passed its startup check and takes part in Raft (see [`crate::replication::witness`]).
+    /// Whether this member has passed its startup check and takes part in Raft (see
+    /// [`crate::replication::witness`]).
     pub takes_part: watch::Receiver<bool>,
     /// The channel for leaders' reports of the last log entry that this member has acknowledged.
     pub told: mpsc::Sender<LeaderTestimony>,
@@ -46,7 +48,12 @@ pub fn start<C: Types, M: Machine>(
     let network = guard.links.network().clone();
     let takes_part = guard.takes_part.clone();
     tokio::spawn(accept_raft(network.accept(Protocol::Raft)?, raft.clone(), guard));
-    tokio::spawn(accept_snapshots(network.accept(Protocol::Snapshot)?, raft.clone(), machine, takes_part));
+    tokio::spawn(accept_snapshots(
+        network.accept(Protocol::Snapshot)?,
+        raft.clone(),
+        machine,
+        takes_part,
+    ));
     tokio::spawn(accept_engine(network.accept(Protocol::Engine)?, driver, has_lost));
     Ok(())
 }
@@ -77,7 +84,12 @@ async fn accept_raft<C: Types>(mut incoming: Incoming, raft: Raft<C>, guard: Gua
     }
 }
 
-async fn answer<C: Types>(raft: Raft<C>, peer: PeerId, question: RaftQuestion, guard: &Guard) -> RaftAnswer {
+async fn answer<C: Types>(
+    raft: Raft<C>,
+    peer: PeerId,
+    question: RaftQuestion,
+    guard: &Guard,
+) -> RaftAnswer {
     let from = question.from();
     if !is_speaker(&raft, peer, from) {
         tracing::warn!(%peer, member = from, "ignored a message in which one coordinator claimed to be another");
@@ -104,8 +116,12 @@ async fn answer<C: Types>(raft: Raft<C>, peer: PeerId, question: RaftQuestion, g
             let request = openraft::raft::VoteRequest::new(vote.into(), last.map(Into::into));
             raft.vote(request).await.map(RaftAnswer::from)
         }
-        RaftQuestion::Clock { .. } => return RaftAnswer::Clock { wall_ms: guard.time.read().wall.0 },
-        RaftQuestion::Remembered { member } => return Standing::answer(guard.links.memory.of(member)),
+        RaftQuestion::Clock { .. } => {
+            return RaftAnswer::Clock { wall_ms: guard.time.read().wall.0 };
+        }
+        RaftQuestion::Remembered { member } => {
+            return Standing::answer(guard.links.memory.of(member));
+        }
         RaftQuestion::Confirmed { vote, last } => {
             let known = Standing::new((vote.term, vote.member), last.map(Into::into));
             // If a report is already queued, drop this report; the leader sends it again.
@@ -138,7 +154,9 @@ async fn accept_snapshots<C: Types, M: Machine>(
             let speaks = |member| is_speaker(&raft, peer, member);
             match transfer::receive(&raft, &machine, &mut stream, speaks).await {
                 Ok(()) => tracing::info!(%peer, "a snapshot arrived"),
-                Err(error) => tracing::warn!(%peer, %error, "could not install a snapshot from the leader"),
+                Err(error) => {
+                    tracing::warn!(%peer, %error, "could not install a snapshot from the leader")
+                }
             }
             drop(turn);
         });

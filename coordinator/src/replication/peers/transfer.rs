@@ -1,8 +1,10 @@
-//! Transfers snapshots between coordinators, each on a stream of its own, so that heartbeats do not wait behind it.
+//! Transfers snapshots between coordinators, each on a stream of its own, so that heartbeats do not
+//! wait behind it.
 //!
-//! The file is sent unchanged, after a small header. The receiver trusts nothing: it bounds the length, reads position and
-//! membership from the file itself, verifies every byte, and fills a fresh store before it replaces the state. A failure before
-//! then, such as a full disk, changes nothing, and the sender retries.
+//! The file is sent unchanged, after a small header. The receiver trusts nothing: it bounds the
+//! length, reads position and membership from the file itself, verifies every byte, and fills a
+//! fresh store before it replaces the state. A failure before then, such as a full disk, changes
+//! nothing, and the sender retries.
 
 use super::wire::{SnapshotAnswer, SnapshotHead};
 use crate::private_file;
@@ -79,7 +81,8 @@ pub async fn send(
     let open = move || File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (size_bytes, mut file) = place.run(open).await??;
     let mut stream = network.open(to, Protocol::Snapshot).await?;
-    moving(stream.send(&SnapshotHead { vote: vote.into(), name: name.to_owned(), size_bytes })).await?;
+    moving(stream.send(&SnapshotHead { vote: vote.into(), name: name.to_owned(), size_bytes }))
+        .await?;
     let mut piece = vec![0; PIECE_BYTES];
     let mut left = size_bytes;
     while left > 0 {
@@ -132,16 +135,19 @@ async fn take_in<C: Types, M: Machine>(
     if head.size_bytes > SIZE_MAX {
         return Err(Error::TooLarge(head.size_bytes));
     }
-    // Check for disk space before the transfer, so that the sender's retries do not resend the whole file.
+    // Check for disk space before the transfer, so that the sender's retries do not resend the
+    // whole file.
     if !machine.room().has(head.size_bytes.saturating_mul(ROOM_FACTOR)) {
         return Err(Error::NoRoom(head.size_bytes));
     }
-    let file = raft.begin_receiving_snapshot().await.map_err(|error| Error::Raft(error.to_string()))?;
+    let file =
+        raft.begin_receiving_snapshot().await.map_err(|error| Error::Raft(error.to_string()))?;
     let path = file.path.clone();
     let installed = fill_and_install(raft, machine, stream, head, file).await;
     // Discard the prepared store. This does nothing if the snapshot was installed.
     let _ = machine.discard().await;
-    // Delete the file of an unneeded or invalid snapshot, if it exists. An installed snapshot was already renamed.
+    // Delete the file of an unneeded or invalid snapshot, if it exists. An installed snapshot was
+    // already renamed.
     let _ = machine.place().run(move || fs::remove_file(path)).await;
     installed
 }
@@ -190,6 +196,7 @@ async fn fill_and_install<C: Types, M: Machine>(
     machine.prepare((*file).clone()).await?;
     let snapshot = Snapshot { meta, snapshot: file };
     let installing = raft.install_full_snapshot(head.vote.into(), snapshot);
-    let response = tokio::time::timeout(INSTALL_WITHIN, installing).await.map_err(|_| Error::Stalled)?;
+    let response =
+        tokio::time::timeout(INSTALL_WITHIN, installing).await.map_err(|_| Error::Stalled)?;
     Ok(response.map_err(|error| Error::Raft(error.to_string()))?.vote)
 }

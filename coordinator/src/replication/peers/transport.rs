@@ -1,7 +1,7 @@
 //! Raft over libp2p: how this member reaches the others.
 //!
-//! Links and streams run on the `lote-raft` runtime, which never blocks on a disk; the libp2p swarm has its own tasks. The network gets the
-//! members' addresses from Raft's membership.
+//! Links and streams run on the `lote-raft` runtime, which never blocks on a disk; the libp2p swarm
+//! has its own tasks. The network gets the members' addresses from Raft's membership.
 
 use super::forward::{EngineAnswer, EngineQuestion};
 use super::link::{Link, Unanswered};
@@ -13,7 +13,8 @@ use crate::replication::types::{self, Member, MemberId, Types};
 use crate::replication::witness::{Memory, Standing};
 use lote_shared::network::{Multiaddr, Network, PeerId, Protocol};
 use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout, Unreachable,
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Timeout,
+    Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
@@ -27,8 +28,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pauses between attempts to reach a member. They are far below the election timeout, because the member gets no heartbeat
-/// during a pause.
+/// The pauses between attempts to reach a member. They are far below the election timeout, because
+/// the member gets no heartbeat during a pause.
 const RETRY_AFTER_MS: [u64; 4] = [100, 200, 400, 800];
 
 /// Timeout for a best-effort message.
@@ -90,7 +91,9 @@ impl Links {
                 continue;
             }
             // The address added last is tried first, so add the preferred address last.
-            self.elsewhere.iter().for_each(|address| self.network.add_address(peer, address.clone()));
+            self.elsewhere
+                .iter()
+                .for_each(|address| self.network.add_address(peer, address.clone()));
             for address in member.addresses.iter().rev() {
                 match address.parse::<Multiaddr>() {
                     Ok(address) => self.network.add_address(peer, address),
@@ -105,7 +108,8 @@ impl Links {
         self.missed.lock().retain(|peer| peers.contains(peer));
     }
 
-    /// Logs once that a member is unreachable, and once that it is back, however often Raft retries.
+    /// Logs once that a member is unreachable, and once that it is back, however often Raft
+    /// retries.
     fn tell_of(&self, peer: PeerId, member: MemberId, failure: Option<&Unanswered>) {
         match failure {
             Some(error) if self.missed.lock().insert(peer) => {
@@ -180,7 +184,8 @@ impl Connection {
             links.tell_of(peer, self.target, answered.as_ref().err());
         }
         match asked {
-            // Report the member as unreachable, because openraft retries any other failure without a pause.
+            // Report the member as unreachable, because openraft retries any other failure without
+            // a pause.
             Ok(Ok(RaftAnswer::Refused(why))) => {
                 let why = format!("member {} refused: {why}", self.target);
                 Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(why))))
@@ -197,8 +202,9 @@ impl Connection {
         }
     }
 
-    /// Tells the other member how much of the log it has acknowledged, so that it can detect that its disk is an outdated copy. An outdated
-    /// disk may not list this leader, so the member would never ask.
+    /// Tells the other member how much of the log it has acknowledged, so that it can detect that
+    /// its disk is an outdated copy. An outdated disk may not list this leader, so the member would
+    /// never ask.
     fn tell_of_its_standing(&self) {
         let Some((links, peer)) = &self.to else { return };
         let Some(known) = links.memory.of(self.target) else { return };
@@ -209,7 +215,9 @@ impl Connection {
     }
 
     fn has_confirmed(&self, vote: (u64, MemberId), entry: Option<EntryId>) -> bool {
-        self.to.as_ref().is_some_and(|(links, _)| links.memory.has_confirmed(self.target, vote, entry))
+        self.to
+            .as_ref()
+            .is_some_and(|(links, _)| links.memory.has_confirmed(self.target, vote, entry))
     }
 
     fn nonsense(&self, answer: &RaftAnswer) -> RpcError {
@@ -238,7 +246,8 @@ impl<C: Types> RaftNetwork<C> for Connection {
                     some => AppendEntriesResponse::PartialSuccess(some),
                 })
             }
-            // Hide this conflict from openraft, which assumes that no member loses acknowledged entries and would stop.
+            // Hide this conflict from openraft, which assumes that no member loses acknowledged
+            // entries and would stop.
             RaftAnswer::Conflict if self.has_confirmed(vote, before) => {
                 tracing::error!(
                     member = self.target,
@@ -246,7 +255,10 @@ impl<C: Types> RaftNetwork<C> for Connection {
                     "a coordinator has lost entries that it had confirmed; replace it"
                 );
                 self.tell_of_its_standing();
-                let why = format!("member {} lacks entry {before:?}, which it had confirmed", self.target);
+                let why = format!(
+                    "member {} lacks entry {before:?}, which it had confirmed",
+                    self.target
+                );
                 Err(RPCError::Unreachable(Unreachable::new(&AnyError::error(why))))
             }
             RaftAnswer::Conflict => Ok(AppendEntriesResponse::Conflict),
@@ -279,7 +291,8 @@ impl<C: Types> RaftNetwork<C> for Connection {
     ) -> Result<SnapshotResponse<MemberId>, StreamingError<C, Fatal<MemberId>>> {
         let (links, peer) = self.to().map_err(StreamingError::Unreachable)?;
         let name = snapshot.meta.snapshot_id.clone();
-        let sending = transfer::send(links.network(), links.place, peer, vote, &name, &snapshot.snapshot);
+        let sending =
+            transfer::send(links.network(), links.place, peer, vote, &name, &snapshot.snapshot);
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),

@@ -1,7 +1,8 @@
 //! The wire format of messages between coordinators.
 //!
-//! The messages use Lote's own types, because two builds of Lote may use different versions of openraft. The network's codec prefixes each
-//! message with its format and schema version, and checks every length.
+//! The messages use Lote's own types, because two builds of Lote may use different versions of
+//! openraft. The network's codec prefixes each message with its format and schema version, and
+//! checks every length.
 
 use crate::replication::folder::log::{self, EntryId};
 use crate::replication::types::{self, MemberId, Types};
@@ -12,8 +13,8 @@ use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Approximate limit on the bytes of entries in one request: a link of 100 Mbit/s carries them within a heartbeat. One entry may be larger,
-/// and is far below the limit of a frame.
+/// Approximate limit on the bytes of entries in one request: a link of 100 Mbit/s carries them
+/// within a heartbeat. One entry may be larger, and is far below the limit of a frame.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of entries in one request.
 const APPEND_ENTRIES_MAX: usize = 4_096;
@@ -63,7 +64,11 @@ pub struct WireVote {
 
 impl From<Vote<MemberId>> for WireVote {
     fn from(vote: Vote<MemberId>) -> WireVote {
-        WireVote { term: vote.leader_id.term, member: vote.leader_id.node_id, committed: vote.committed }
+        WireVote {
+            term: vote.leader_id.term,
+            member: vote.leader_id.node_id,
+            committed: vote.committed,
+        }
     }
 }
 
@@ -77,7 +82,8 @@ impl From<WireVote> for Vote<MemberId> {
     }
 }
 
-/// An entry's id: the term and number of its leader, and its index. The log with the greater last id is more up to date.
+/// An entry's id: the term and number of its leader, and its index. The log with the greater last
+/// id is more up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WireId(u64, MemberId, u64);
 
@@ -154,7 +160,8 @@ pub enum RaftAnswer {
     },
     /// The request was refused; the text gives the reason.
     Refused(String),
-    /// The answering member's vote when it was the leader, and the last entry that the asking member acknowledged then.
+    /// The answering member's vote when it was the leader, and the last entry that the asking
+    /// member acknowledged then.
     Remembered(Option<(WireVote, Option<WireId>)>),
     /// The wall clock, in milliseconds since 1970.
     Clock {
@@ -185,7 +192,8 @@ impl RaftQuestion {
         }
     }
 
-    /// Encodes as many of the request's entries as fit. If some are left out, also returns the last one that fits.
+    /// Encodes as many of the request's entries as fit. If some are left out, also returns the last
+    /// one that fits.
     pub fn append<C: Types>(
         request: AppendEntriesRequest<C>,
     ) -> Result<(RaftQuestion, Option<LogId<MemberId>>), codec::Error> {
@@ -195,7 +203,9 @@ impl RaftQuestion {
         for entry in &request.entries {
             let log::Entry { body, .. } = types::to_log::<C>(entry)?;
             bytes += body.len();
-            if !entries.is_empty() && (bytes > APPEND_BYTES_MAX || entries.len() >= APPEND_ENTRIES_MAX) {
+            if !entries.is_empty()
+                && (bytes > APPEND_BYTES_MAX || entries.len() >= APPEND_ENTRIES_MAX)
+            {
                 cut = entries.last().map(|last: &WireEntry| last.id.into());
                 break;
             }
@@ -211,7 +221,10 @@ impl RaftQuestion {
     }
 
     pub fn vote(request: &VoteRequest<MemberId>) -> RaftQuestion {
-        RaftQuestion::Vote { vote: request.vote.into(), last: request.last_log_id.map(WireId::from) }
+        RaftQuestion::Vote {
+            vote: request.vote.into(),
+            last: request.last_log_id.map(WireId::from),
+        }
     }
 }
 
@@ -232,7 +245,8 @@ pub fn append_request<C: Types>(
             return Err(Error::Order(id.2));
         }
         next = next.saturating_add(1);
-        let entry = log::Entry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
+        let entry =
+            log::Entry { id: EntryId { term: id.0, node: id.1, index: id.2 }, body: body.0 };
         whole.push(types::from_log::<C>(&entry).map_err(|why| Error::Entry { index: id.2, why })?);
     }
     Ok(AppendEntriesRequest {
@@ -247,7 +261,9 @@ impl From<AppendEntriesResponse<MemberId>> for RaftAnswer {
     fn from(response: AppendEntriesResponse<MemberId>) -> RaftAnswer {
         match response {
             AppendEntriesResponse::Success => RaftAnswer::Appended,
-            AppendEntriesResponse::PartialSuccess(upto) => RaftAnswer::AppendedUpTo(upto.map(WireId::from)),
+            AppendEntriesResponse::PartialSuccess(upto) => {
+                RaftAnswer::AppendedUpTo(upto.map(WireId::from))
+            }
             AppendEntriesResponse::Conflict => RaftAnswer::Conflict,
             AppendEntriesResponse::HigherVote(vote) => RaftAnswer::HigherVote(vote.into()),
         }
@@ -264,7 +280,8 @@ impl From<VoteResponse<MemberId>> for RaftAnswer {
     }
 }
 
-/// The first frame on a snapshot stream. The unchanged snapshot file follows as `size_bytes` raw bytes.
+/// The first frame on a snapshot stream. The unchanged snapshot file follows as `size_bytes` raw
+/// bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     pub vote: WireVote,
@@ -324,7 +341,8 @@ mod tests {
             (vec![3 * APPEND_BYTES_MAX, 1], 1),
         ];
         for (sizes, sent) in cases {
-            let entries: Vec<_> = (10..).zip(&sizes).map(|(index, size)| entry(index, *size)).collect();
+            let entries: Vec<_> =
+                (10..).zip(&sizes).map(|(index, size)| entry(index, *size)).collect();
             let (question, cut) = RaftQuestion::append(request(entries.clone())).unwrap();
             assert_eq!(question.from(), 1);
             let expected_cut = (sent < sizes.len()).then(|| entries[sent - 1].log_id);
@@ -337,13 +355,15 @@ mod tests {
         }
     }
 
-    /// Different builds must agree on these bytes. A change needs a new version of the protocol's frames.
+    /// Different builds must agree on these bytes. A change needs a new version of the protocol's
+    /// frames.
     #[test]
     fn the_bytes_on_the_wire_stay() {
         use crate::replication::{EngineAnswer, EngineQuestion};
         let vote = WireVote { term: 2, member: 1, committed: true };
         let last = Some(WireId(1, 3, 9));
-        let entries = vec![WireEntry { id: WireId(2, 1, 10), body: WireBytes(Bytes::from_static(b"\0")) }];
+        let entries =
+            vec![WireEntry { id: WireId(2, 1, 10), body: WireBytes(Bytes::from_static(b"\0")) }];
         let propose = EngineQuestion::Propose(vec![WireBytes(Bytes::from_static(b"ab"))]);
         let encoded = [
             codec::encode(1, &RaftQuestion::Vote { vote, last }),
@@ -398,7 +418,8 @@ mod tests {
             assert!(matches!(taken(question), Err(Error::Order(_))));
         }
         let vote = WireVote { term: 1, member: 1, committed: true };
-        let malformed = WireEntry { id: WireId(1, 1, 0), body: WireBytes(Bytes::from_static(b"\x09")) };
+        let malformed =
+            WireEntry { id: WireId(1, 1, 0), body: WireBytes(Bytes::from_static(b"\x09")) };
         let refused = append_request::<TypeConfig>(vote, None, None, vec![malformed]);
         assert!(matches!(refused, Err(Error::Entry { index: 0, .. })));
     }

@@ -5,7 +5,8 @@ use super::*;
 const HOUR: i64 = 3_600_000;
 const YEAR: i64 = 365 * 24 * HOUR;
 
-/// Returns each clock's distance from the median, given exact measurements and the number of voters.
+/// Returns each clock's distance from the median, given exact measurements and the number of
+/// voters.
 fn off(voters: usize, clocks: &[i64]) -> Vec<i64> {
     let clocks = clocks.iter().map(|ahead_ms| Offset { ahead_ms: *ahead_ms, within_ms: 0 });
     judge(&(1..).zip(clocks).collect(), voters).into_values().collect()
@@ -92,8 +93,8 @@ fn a_clock_is_known_to_within_half_the_round_trip() {
 
 type Change = fn(&mut ClockFacts);
 
-/// Applies each change at the given second, and returns a letter for each result: `-` no restriction, `e` may not start an election, `s`
-/// sends no heartbeats.
+/// Applies each change at the given second, and returns a letter for each result: `-` no
+/// restriction, `e` may not start an election, `s` sends no heartbeats.
 fn duties(looks: &[(u64, Change)]) -> String {
     let mut keeper = Keeper::default();
     let mut look = ClockFacts::default();
@@ -105,7 +106,9 @@ fn duties(looks: &[(u64, Change)]) -> String {
             ElectionPermission { stands: true, leads: true } => '-',
             ElectionPermission { stands: false, leads: true } => 'e',
             ElectionPermission { stands: false, leads: false } => 's',
-            ElectionPermission { stands: true, leads: false } => panic!("it stands and does not lead"),
+            ElectionPermission { stands: true, leads: false } => {
+                panic!("it stands and does not lead")
+            }
         });
     }
     said
@@ -134,7 +137,11 @@ fn what_a_member_does() {
             &[(0, OFF), (1, FOLLOWS), (50, LOST), (55, SAME), (56, SAME)],
             "eeee-",
         ),
-        ("a leader hands over", &[(0, LEADS), (1, OFF), (2, READY), (3, SAME), (4, FOLLOWS)], "e-sse"),
+        (
+            "a leader hands over",
+            &[(0, LEADS), (1, OFF), (2, READY), (3, SAME), (4, FOLLOWS)],
+            "e-sse",
+        ),
         (
             "and goes on if nobody takes over",
             &[(0, OFF), (0, READY), (1, LEADS), (10, SAME), (11, SAME), (70, SAME), (71, SAME)],

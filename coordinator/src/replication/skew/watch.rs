@@ -1,4 +1,5 @@
-//! Asks the other voters for their clocks once a second, and publishes whether this member may lead.
+//! Asks the other voters for their clocks once a second, and publishes whether this member may
+//! lead.
 
 use super::{ClockFacts, ElectionPermission, Keeper, Offset, is_off, judge};
 use crate::replication::clock::Time;
@@ -18,14 +19,15 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_WITHIN: Duration = Duration::from_millis(800);
 /// A member's clock is forgotten after this many rounds without an answer.
 const ROUNDS_KEPT: u64 = 10;
-/// Maximum number of entries by which a voter may lag and still take over as leader. Such a voter catches up before the election.
+/// Maximum number of entries by which a voter may lag and still take over as leader. Such a voter
+/// catches up before the election.
 const LAG_MAX: u64 = 200;
 
 /// The clocks as this member sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// Each known clock's distance from the median in milliseconds, reduced by the measurement error; positive if the clock is ahead. The
-    /// map covers the voters and this member.
+    /// Each known clock's distance from the median in milliseconds, reduced by the measurement
+    /// error; positive if the clock is ahead. The map covers the voters and this member.
     pub off_ms: BTreeMap<MemberId, i64>,
     /// Whether this member's clock is wrong. The member then leads only if no other member can.
     pub is_off: bool,
@@ -53,7 +55,9 @@ pub async fn watch_clocks<C: Types>(
         });
         let answers = join_all(asked).await;
         round += 1;
-        heard.extend(answers.into_iter().flatten().map(|(member, offset)| (member, (round, offset))));
+        heard.extend(
+            answers.into_iter().flatten().map(|(member, offset)| (member, (round, offset))),
+        );
 
         let now = metrics.borrow().clone();
         let voting = voters(&now);
@@ -72,11 +76,14 @@ pub async fn watch_clocks<C: Types>(
             tracing::warn!(
                 off_ms,
                 is_off,
-                "the difference between this coordinator's clock and those of the others has changed"
+                "the difference between this coordinator's clock and those of the others has \
+                 changed"
             );
         }
         if !duty.leads && clocks.borrow().duty.leads {
-            tracing::warn!("this coordinator's clock is wrong; it stops leading so that another takes over");
+            tracing::warn!(
+                "this coordinator's clock is wrong; it stops leading so that another takes over"
+            );
         }
         clocks.send_replace(Clocks { off_ms, is_off: keeper.is_off(), duty });
         tokio::time::sleep(ASK_EVERY).await;
@@ -93,8 +100,10 @@ fn voters(metrics: &Metrics) -> BTreeMap<MemberId, Option<PeerId>> {
 fn look(metrics: &Metrics, off_ms: &BTreeMap<MemberId, i64>, now_ms: u64) -> ClockFacts {
     let last = metrics.last_log_index.unwrap_or(0);
     let has_all = |member: &MemberId| {
-        let matched =
-            metrics.replication.as_ref().and_then(|replication| replication.get(member).copied()?);
+        let matched = metrics
+            .replication
+            .as_ref()
+            .and_then(|replication| replication.get(member).copied()?);
         matched.is_some_and(|matched| matched.index.saturating_add(LAG_MAX) >= last)
     };
     let mut others = off_ms.iter().filter(|(member, _)| **member != metrics.id);

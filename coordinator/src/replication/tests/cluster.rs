@@ -1,5 +1,5 @@
-//! Tests log, applier and snapshots with members that talk through memory, as in the consensus simulator. Also tests a log whose
-//! disk runs full.
+//! Tests log, applier and snapshots with members that talk through memory, as in the consensus
+//! simulator. Also tests a log whose disk runs full.
 
 use super::toy::{Toy, command};
 use crate::engine::{Engine, Unavailable};
@@ -7,8 +7,8 @@ use crate::leadership::Leadership;
 use crate::replication::log::simulated::SimulatedDisk;
 use crate::replication::log::{Log, Options};
 use crate::replication::{
-    Applier, ClockCore, Driver, GIVE_UP_AFTER, LogStore, Member, MemberId, MemoryHome, Parts, Snapshots,
-    StateMachine, SystemTime, Transport, TypeConfig, View,
+    Applier, ClockCore, Driver, GIVE_UP_AFTER, LogStore, Member, MemberId, MemoryHome, Parts,
+    Snapshots, StateMachine, SystemTime, Transport, TypeConfig, View,
 };
 use crate::state::Cluster;
 use crate::store::MemoryStore;
@@ -53,7 +53,9 @@ impl Connection {
         let members = self.net.0.lock();
         let reachable = members.contains_key(&self.from);
         let peer = members.get(&self.to).filter(|_| reachable).cloned();
-        peer.ok_or_else(|| Unreachable::new(&std::io::Error::from(std::io::ErrorKind::NotConnected)))
+        peer.ok_or_else(|| {
+            Unreachable::new(&std::io::Error::from(std::io::ErrorKind::NotConnected))
+        })
     }
 }
 
@@ -119,7 +121,11 @@ fn settings() -> Arc<openraft::Config> {
     Arc::new(settings.validate().unwrap())
 }
 
-async fn node(id: MemberId, network: impl RaftNetworkFactory<TypeConfig>, disk: SimulatedDisk) -> Node {
+async fn node(
+    id: MemberId,
+    network: impl RaftNetworkFactory<TypeConfig>,
+    disk: SimulatedDisk,
+) -> Node {
     let folder = tempfile::tempdir().unwrap();
     let options = Options { segment_bytes: 20_000, cache_bytes: 2_000, ..Options::default() };
     let log = Arc::new(Log::open(Arc::new(disk), &options).unwrap());
@@ -155,7 +161,9 @@ async fn leader(nodes: &BTreeMap<MemberId, Node>, among: &BTreeSet<MemberId>) ->
     for _ in 0..1_000 {
         for id in among {
             let metrics = nodes[id].raft.metrics().borrow().clone();
-            if metrics.state == ServerState::Leader && nodes[id].raft.ensure_linearizable().await.is_ok() {
+            if metrics.state == ServerState::Leader
+                && nodes[id].raft.ensure_linearizable().await.is_ok()
+            {
                 return *id;
             }
         }
@@ -192,7 +200,8 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
         engine.propose_command(command(&format!("a{n}"))).await.unwrap().unwrap();
     }
 
-    // The leader is cut off with an entry that no other member gets. It must drop that entry when it returns.
+    // The leader is cut off with an entry that no other member gets. It must drop that entry when
+    // it returns.
     net.0.lock().remove(&first);
     let lost = tokio::spawn({
         let engine = engine.clone();
@@ -201,8 +210,8 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
     let rest: BTreeSet<MemberId> = all.iter().copied().filter(|id| *id != first).collect();
     let second = leader(&nodes, &rest).await;
     let (engine, _stop) = serve(&nodes[&second]);
-    // Write until the entries that the old leader needs are purged. Entries that arrive during a snapshot's build start no second
-    // build.
+    // Write until the entries that the old leader needs are purged. Entries that arrive during a
+    // snapshot's build start no second build.
     let purged = || nodes[&second].raft.metrics().borrow().purged.map_or(0, |id| id.index);
     let mut written = 20;
     while purged() <= 40 {
@@ -215,15 +224,20 @@ async fn members_agree_through_failover_conflict_and_snapshot() {
 
     let end = nodes[&second].raft.metrics().borrow().last_log_index.unwrap();
     applied_everywhere(&nodes, end).await;
-    assert!(nodes[&first].raft.metrics().borrow().snapshot.is_some(), "it was brought forward by a snapshot");
+    assert!(
+        nodes[&first].raft.metrics().borrow().snapshot.is_some(),
+        "it was brought forward by a snapshot"
+    );
     for node in nodes.values() {
         let counts = node.toy.counts();
         assert_eq!(counts.len(), written);
         assert!(counts.values().all(|count| *count == 1) && !counts.contains_key("lost"));
     }
     // All members have the same last entry and the same hash of their history.
-    let views: BTreeSet<_> =
-        nodes.values().map(|node| (node.view.applied().index(), node.view.applied().hash)).collect();
+    let views: BTreeSet<_> = nodes
+        .values()
+        .map(|node| (node.view.applied().index(), node.view.applied().hash))
+        .collect();
     assert_eq!(views.len(), 1, "{views:?}");
     for node in nodes.values() {
         node.raft.shutdown().await.unwrap();
@@ -251,14 +265,20 @@ async fn a_full_disk_makes_the_member_unavailable_and_loses_nothing() {
     assert_eq!(engine.linearize().await, Err(Unavailable::NoQuorum));
     let counts = node.toy.counts();
     // An unacknowledged write may have been stored just before the disk ran full.
-    assert!((acknowledged..=acknowledged + 1).contains(&counts.len()), "{acknowledged}: {}", counts.len());
+    assert!(
+        (acknowledged..=acknowledged + 1).contains(&counts.len()),
+        "{acknowledged}: {}",
+        counts.len()
+    );
     let log = Log::open(Arc::new(disk.kill()), &Options::default()).unwrap();
-    // The log has two extra entries: the membership at index 0, and the leader's blank entry at index 1.
+    // The log has two extra entries: the membership at index 0, and the leader's blank entry at
+    // index 1.
     assert!(log.state().last.unwrap().index > acknowledged as u64);
 }
 
-/// Only fresh answers from a quorum in the leader's own term confirm a leader, and the leader's proposals enter the log in that term or
-/// never. Leases and the leader's actors rely on both rules ([`Engine::in_term`]).
+/// Only fresh answers from a quorum in the leader's own term confirm a leader, and the leader's
+/// proposals enter the log in that term or never. Leases and the leader's actors rely on both rules
+/// ([`Engine::in_term`]).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let net = Net::default();
@@ -293,9 +313,14 @@ async fn a_leader_that_was_deposed_is_not_confirmed_and_proposes_nothing() {
     let rest: BTreeSet<MemberId> = all.iter().copied().filter(|id| *id != first).collect();
     let second = leader(&nodes, &rest).await;
     net.0.lock().insert(first, nodes[&first].raft.clone());
-    let heard = |metrics: &openraft::RaftMetrics<MemberId, Member>| metrics.current_leader == Some(second);
+    let heard =
+        |metrics: &openraft::RaftMetrics<MemberId, Member>| metrics.current_leader == Some(second);
     nodes[&first].raft.wait(Some(Duration::from_secs(20))).metrics(heard, "follow").await.unwrap();
-    assert_eq!(fenced(term).linearize().await, Err(Unavailable::NoQuorum), "the quorum is another's");
+    assert_eq!(
+        fenced(term).linearize().await,
+        Err(Unavailable::NoQuorum),
+        "the quorum is another's"
+    );
     let late = fenced(term).propose_command(command("late")).await;
     assert_eq!(late, Err(Unavailable::NoQuorum));
 

@@ -1,12 +1,14 @@
-//! Randomized damage tests with three members that talk over libp2p. One, two or all members are stopped and restarted. In between, their
-//! files are truncated, zeroed, bit-flipped, removed or replaced by older copies.
+//! Randomized damage tests with three members that talk over libp2p. One, two or all members are
+//! stopped and restarted. In between, their files are truncated, zeroed, bit-flipped, removed or
+//! replaced by older copies.
 //!
-//! A damaged member either reaches the others' state, from its disk or by a snapshot, or is refused with an error that names the
-//! remedy. A refused member is replaced by one with an empty disk; if no quorum is left, the remaining member is recovered first.
-//! After every case, all members have the same state with every acknowledged task, and no term has had two leaders.
+//! A damaged member either reaches the others' state, from its disk or by a snapshot, or is refused
+//! with an error that names the remedy. A refused member is replaced by one with an empty disk; if
+//! no quorum is left, the remaining member is recovered first. After every case, all members have
+//! the same state with every acknowledged task, and no term has had two leaders.
 //!
-//! Each round of [`CASES`] cases starts a new cluster and has its own seed. `LOTE_FAULTS` sets the number of cases (`LOTE_SLOW=1`: 1 000),
-//! `LOTE_SEED` the first round.
+//! Each round of [`CASES`] cases starts a new cluster and has its own seed. `LOTE_FAULTS` sets the
+//! number of cases (`LOTE_SLOW=1`: 1 000), `LOTE_SEED` the first round.
 
 use super::faults::{Dice, copy, damage, number};
 use super::members::{Desired, Node, Stopped, introduce, leader, same_state, three, until, voters};
@@ -96,7 +98,8 @@ impl Round {
     /// Replaces the member's folder, or a part of it, with an older copy.
     fn age(&mut self, member: &Stopped) -> Option<(String, String)> {
         let old = self.copies.get(&member.id)?;
-        let part = [".", ".", ".", "raft/log", "raft/log", "state", "raft/snapshots"][self.dice.below(7)];
+        let part =
+            [".", ".", ".", "raft/log", "raft/log", "state", "raft/snapshots"][self.dice.below(7)];
         if part == "." {
             // Leave the lock file alone: it holds no data.
             for name in ["raft", "state"] {
@@ -180,7 +183,8 @@ impl Round {
         self.check(place).await;
     }
 
-    /// Waits until each running member has the same state as the others, or has learnt that its disk is an older copy.
+    /// Waits until each running member has the same state as the others, or has learnt that its
+    /// disk is an older copy.
     async fn settle(
         &mut self,
         kinds: &BTreeMap<MemberId, String>,
@@ -245,7 +249,8 @@ impl Round {
         let wanted: BTreeSet<MemberId> = self.nodes.iter().map(|node| node.id).collect();
         until("three voters", || {
             let is_so = |node: &Node| {
-                voters(node) == wanted && node.replica.members().keys().copied().eq(wanted.iter().copied())
+                voters(node) == wanted
+                    && node.replica.members().keys().copied().eq(wanted.iter().copied())
             };
             self.nodes.iter().all(is_so).then_some(())
         })
@@ -269,7 +274,8 @@ impl Round {
             node.engine.linearize().await.unwrap();
             assert_eq!(node.tasks(), self.acknowledged, "member {} of {}", node.id, place.case);
         }
-        let digests: BTreeSet<_> = nodes.iter().map(|node| node.engine.read(Cluster::digest)).collect();
+        let digests: BTreeSet<_> =
+            nodes.iter().map(|node| node.engine.read(Cluster::digest)).collect();
         assert_eq!(digests.len(), 1, "the states differ although their hashes do not");
         self.note_leaders();
     }
@@ -316,7 +322,11 @@ async fn three_members_outlive_damage_and_older_copies() {
         println!("{kind:>20} {outcome:<22} {count:>4}");
     }
     let sum = |wanted: &str| {
-        outcomes.iter().filter(|((_, outcome), _)| *outcome == wanted).map(|(_, count)| count).sum::<u64>()
+        outcomes
+            .iter()
+            .filter(|((_, outcome), _)| *outcome == wanted)
+            .map(|(_, count)| count)
+            .sum::<u64>()
     };
     assert!(sum("same state") + sum("by snapshot") > 0, "nobody came back");
     assert!(sum("refused") > 0, "nobody was refused");

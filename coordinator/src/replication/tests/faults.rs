@@ -1,9 +1,10 @@
-//! Randomized damage tests: a real member writes a folder and stops. One file is truncated, zeroed, bit-flipped or removed, and the member
-//! starts again.
+//! Randomized damage tests: a real member writes a folder and stops. One file is truncated, zeroed,
+//! bit-flipped or removed, and the member starts again.
 //!
-//! Only two outcomes are allowed: the state has the same hash as without the damage, or the start fails with an error that names
-//! the remedy. A refused folder is then recovered, and must have the hash that its last entry had when it was written.
-//! `LOTE_FAULTS` sets the number of cases (`LOTE_SLOW=1`: 1 000), and `LOTE_SEED` the first seed.
+//! Only two outcomes are allowed: the state has the same hash as without the damage, or the start
+//! fails with an error that names the remedy. A refused folder is then recovered, and must have the
+//! hash that its last entry had when it was written. `LOTE_FAULTS` sets the number of cases
+//! (`LOTE_SLOW=1`: 1 000), and `LOTE_SEED` the first seed.
 
 use crate::engine::Engine;
 use crate::replication::recover::{force_single, read_snapshot, restore};
@@ -167,8 +168,10 @@ pub(super) fn damage(folder: &Path, dice: &mut Dice) -> (&'static str, &'static 
         kinds.entry(kind(&name(path))).or_default().push(path);
     }
     // Pick the large files more often. The lock file holds no data.
-    let order =
-        ["log", "log", "log", "state", "state", "snapshot", "snapshot", "member", "version", "pointer"];
+    let order = [
+        "log", "log", "log", "state", "state", "snapshot", "snapshot", "member", "version",
+        "pointer",
+    ];
     let drawn = order[dice.below(order.len())];
     // Fall back to the log if no file of the chosen kind exists: a new member has no snapshot yet.
     let chosen = if kinds.contains_key(drawn) { drawn } else { "log" };
@@ -268,7 +271,8 @@ async fn recover(folder: &Path, hashes: &BTreeMap<u64, String>) -> Result<(), St
             return Err(format!("a loss that nobody was told of: {recovery:?}"));
         }
     }
-    let member = Member::start(folder).await.map_err(|error| format!("after the recovery: {error}"))?;
+    let member =
+        Member::start(folder).await.map_err(|error| format!("after the recovery: {error}"))?;
     let status = member.replica.status();
     member.replica.shutdown().await;
     if status.member != recovery.member || status.applied <= recovery.index {
@@ -287,7 +291,8 @@ async fn missing_folders_are_made_anew_or_refused() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let hashes = write(&original).await;
-    // Columns: the missing paths, whether the member starts, and whether it can be recovered otherwise.
+    // Columns: the missing paths, whether the member starts, and whether it can be recovered
+    // otherwise.
     let cases: [(&[&str], bool, bool); 7] = [
         (&["state"], true, true),
         (&["raft/snapshots"], true, true),
@@ -302,7 +307,11 @@ async fn missing_folders_are_made_anew_or_refused() {
         copy(&original, &folder);
         for name in missing {
             let path = folder.join(name);
-            if path.is_dir() { fs::remove_dir_all(path).unwrap() } else { fs::remove_file(path).unwrap() }
+            if path.is_dir() {
+                fs::remove_dir_all(path).unwrap()
+            } else {
+                fs::remove_file(path).unwrap()
+            }
         }
         match Member::start(&folder).await {
             Ok(member) => {
@@ -348,7 +357,8 @@ async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
         for command in part {
             member.engine.propose_command(command.clone()).await.unwrap().ok();
         }
-        // Take a snapshot after each half of the history, so that the log begins after that snapshot.
+        // Take a snapshot after each half of the history, so that the log begins after that
+        // snapshot.
         member.replica.snapshot().await.unwrap();
         let wanted = member.replica.status().applied;
         for _ in 0..1_000 {
@@ -383,7 +393,8 @@ async fn an_older_log_is_refused_and_older_rows_and_snapshots_are_made_anew() {
     }
 }
 
-/// After a crash between a recovery's renames, the start is refused and the next recovery finishes the work.
+/// After a crash between a recovery's renames, the start is refused and the next recovery finishes
+/// the work.
 #[tokio::test]
 async fn an_interrupted_recovery_is_finished_by_the_next_one() {
     let base = tempfile::tempdir().unwrap();
@@ -408,7 +419,9 @@ async fn an_interrupted_recovery_is_finished_by_the_next_one() {
         let finished = force_single(&half).unwrap();
         assert_eq!((finished.member, &finished.state_hash), (2, &expected.state_hash), "{moved:?}");
         assert!(
-            finished.unchanged && half.join("replaced/state").exists() && half.join("replaced/raft").exists()
+            finished.unchanged
+                && half.join("replaced/state").exists()
+                && half.join("replaced/raft").exists()
         );
         let member = Member::start(&half).await.unwrap();
         assert!(member.seen().0 > expected.index);

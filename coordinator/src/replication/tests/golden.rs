@@ -1,16 +1,19 @@
 //! Recorded logs of earlier cluster versions must always lead to the same state.
 //!
-//! `coordinator/golden/version-N/` holds the log of a member whose cluster was at version N while every kind of command was applied, and
-//! the index and state hash it had at its end. From version 10 on, its folder `new` holds a second log with the raise to that version and
-//! the commands that it added. To record a version, set [`RECORDED`] to it and run:
+//! `coordinator/golden/version-N/` holds the log of a member whose cluster was at version N while
+//! every kind of command was applied, and the index and state hash it had at its end. From version
+//! 10 on, its folder `new` holds a second log with the raise to that version and the commands that
+//! it added. To record a version, set [`RECORDED`] to it and run:
 //!
 //! ```sh
 //! LOTE_RECORD_GOLDEN=1 cargo nextest run -p lote-coordinator golden
 //! ```
-//! An existing folder is never written again: if its hash changes, the rule that changed has to be gated.
+//! An existing folder is never written again: if its hash changes, the rule that changed has to be
+//! gated.
 //!
-//! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of `lote up` killed and stopped, and of a
-//! coordinator with a worker. The release itself reported index and hash, in a backup.
+//! `coordinator/golden/release-COMMIT/` holds logs of real clusters that ran that release: of
+//! `lote up` killed and stopped, and of a coordinator with a worker. The release itself reported
+//! index and hash, in a backup.
 
 mod version_12;
 
@@ -61,7 +64,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Replays a log on an empty state, to its end or to `until`. Returns the index and state hash as text, and the state.
+/// Replays a log on an empty state, to its end or to `until`. Returns the index and state hash as
+/// text, and the state.
 fn replay(golden: &Path, until: Option<u64>) -> (String, Cluster) {
     let (position, store) = replay_to_store(golden, until);
     (position, load_cluster(&*store).unwrap())
@@ -189,7 +193,8 @@ fn files() -> Vec<Command> {
     (0..).zip(actions).map(command).collect()
 }
 
-/// Returns commands that add an array in slices and change some of its tasks. Random histories rarely do that.
+/// Returns commands that add an array in slices and change some of its tasks. Random histories
+/// rarely do that.
 fn arrays() -> Vec<Command> {
     let job = job_id("array");
     let condition = Condition::default();
@@ -209,12 +214,16 @@ fn arrays() -> Vec<Command> {
         Action::ArrayAdd { job: job.clone(), array },
     ];
     // The key of the array's job is not known here, so try several.
-    let rest =
-        (0..2).flat_map(|_| (1..400).map(|job| Action::Continue { cursor: CursorKey::Array(JobKey(job)) }));
+    let rest = (0..2).flat_map(|_| {
+        (1..400).map(|job| Action::Continue { cursor: CursorKey::Array(JobKey(job)) })
+    });
     let changes = (10..100).step_by(3).flat_map(|number| [terminate(number), delete(number * 7)]);
     let actions = first.into_iter().chain(rest).chain(changes);
-    let command =
-        |(number, action)| Command { account: ACCOUNT, key: IdempotencyKey(u128::MAX - number), action };
+    let command = |(number, action)| Command {
+        account: ACCOUNT,
+        key: IdempotencyKey(u128::MAX - number),
+        action,
+    };
     (1_000..).zip(actions).map(command).collect()
 }
 
@@ -224,11 +233,13 @@ fn since_version_9() -> Vec<Command> {
     let limit = "licence".to_owned();
     let thumbprint = "0".repeat(40);
     let expires = Timestamp(u64::MAX);
-    let token = |number, name: &str, rights| AccessToken { number, name: name.to_owned(), rights, expires };
+    let token =
+        |number, name: &str, rights| AccessToken { number, name: name.to_owned(), rights, expires };
     let resources = Resources { cores: 2, memory_mib: 512, ..Resources::default() };
     let request = ResourceRequest { resources, memory_growth: 2, limits: vec![limit.clone()] };
-    let attempts =
-        |attempt| (1..400).map(move |task| AttemptRef { task: TaskKey(task), attempt: Attempt(attempt) });
+    let attempts = |attempt| {
+        (1..400).map(move |task| AttemptRef { task: TaskKey(task), attempt: Attempt(attempt) })
+    };
     let application = ApplicationId::new("made").unwrap();
     let actions = [
         Action::AccountKeys { change: KeyChange::Add(vec![1; 64]) },
@@ -241,7 +252,10 @@ fn since_version_9() -> Vec<Command> {
         Action::AccountAdd { name: "stays".to_owned(), keys: vec![vec![4; 64]] },
         Action::AccountRemove { name: "empty".to_owned() },
         Action::CertificateChange {
-            change: CertificateChange::Add { thumbprint: thumbprint.clone(), public_data: vec![5; 9] },
+            change: CertificateChange::Add {
+                thumbprint: thumbprint.clone(),
+                public_data: vec![5; 9],
+            },
         },
         Action::CertificateChange { change: CertificateChange::Delete { thumbprint } },
         Action::CertificateChange {
@@ -259,10 +273,15 @@ fn since_version_9() -> Vec<Command> {
                 .map(|attempt| (attempt, AttemptFacts::of_failure("no such file".to_owned())))
                 .collect(),
         },
-        Action::Facts { attempts: attempts(1).map(|attempt| (attempt, AttemptFacts::of_peak(77))).collect() },
+        Action::Facts {
+            attempts: attempts(1).map(|attempt| (attempt, AttemptFacts::of_peak(77))).collect(),
+        },
     ];
-    let command =
-        |(number, action)| Command { account: ACCOUNT, key: IdempotencyKey(u128::MAX - number), action };
+    let command = |(number, action)| Command {
+        account: ACCOUNT,
+        key: IdempotencyKey(u128::MAX - number),
+        action,
+    };
     (10_000..).zip(actions).map(command).collect()
 }
 
@@ -292,7 +311,8 @@ async fn record(version: u32) {
     keep(scratch.path(), &folder(version));
 }
 
-/// Writes a scripted history as a log. A real member would stamp the entries with its own clock, and no timed rule would apply.
+/// Writes a scripted history as a log. A real member would stamp the entries with its own clock,
+/// and no timed rule would apply.
 fn record_history(world: &World, golden: &Path) {
     let entry = |index, payload| {
         let log_id = types::from_id(EntryId { term: 1, node: 1, index });
@@ -350,7 +370,8 @@ async fn golden_logs_come_to_the_recorded_state() {
         for golden in [golden].into_iter().chain(new) {
             let how = "record it with LOTE_RECORD_GOLDEN=1";
             let expected = fs::read_to_string(golden.join("expected.txt"));
-            let expected = expected.unwrap_or_else(|_| panic!("there is no log of version {version}: {how}"));
+            let expected =
+                expected.unwrap_or_else(|_| panic!("there is no log of version {version}: {how}"));
             let (found, cluster) = replay(&golden, None);
             assert_eq!(found, expected, "the log in {golden:?} comes to another state");
             assert_eq!(cluster.version(), ClusterVersion(version));

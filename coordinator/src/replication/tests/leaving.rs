@@ -1,4 +1,5 @@
-//! Tests of removing coordinators, with the real state machine over libp2p. Members stop talking to a removed coordinator.
+//! Tests of removing coordinators, with the real state machine over libp2p. Members stop talking to
+//! a removed coordinator.
 
 use super::members::{Node, introduce, leader, until, voters, voting};
 use crate::members::{CoordinatorRoster, take_out};
@@ -9,8 +10,8 @@ use lote_shared::model::MemberRole;
 use lote_shared::network::{PeerId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Starts `count` members, all voters and all recorded in the cluster state. From then on, Raft's membership and the allowed peers follow
-/// the state.
+/// Starts `count` members, all voters and all recorded in the cluster state. From then on, Raft's
+/// membership and the allowed peers follow the state.
 async fn cluster(count: u64) -> Vec<Node> {
     let (nodes, desired) = voting(count).await;
     for node in &nodes {
@@ -23,12 +24,16 @@ async fn cluster(count: u64) -> Vec<Node> {
             machine: String::new(),
             replaces: None,
         };
-        let admit =
-            Action::MemberAdmit { token: None, admission: Box::new(admission), replacing: Replacing::AtOnce };
+        let admit = Action::MemberAdmit {
+            token: None,
+            admission: Box::new(admission),
+            replacing: Replacing::AtOnce,
+        };
         let admitted = nodes[0].engine.propose(keys::CLUSTER, admit).await.unwrap().unwrap();
         assert_eq!(admitted, Outcome::MemberAdmitted { member: Some(node.id) });
     }
-    // Clear the test's list of desired members, which disables the membership tasks that followed it.
+    // Clear the test's list of desired members, which disables the membership tasks that followed
+    // it.
     desired.lock().clear();
     introduce(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
@@ -44,8 +49,11 @@ async fn cluster(count: u64) -> Vec<Node> {
                     let peers = cluster.coordinators().map(|member| member.peer.parse().unwrap());
                     peers.map(|peer| (peer, Role::Coordinator)).collect()
                 });
-                // A lagging member has no coordinators in its state yet; keep its allowed peers until it does.
-                if allowed.len() > known.len() && known.is_empty() || !known.is_empty() && allowed != known {
+                // A lagging member has no coordinators in its state yet; keep its allowed peers
+                // until it does.
+                if allowed.len() > known.len() && known.is_empty()
+                    || !known.is_empty() && allowed != known
+                {
                     network.set_allowed(allowed.clone());
                     known = allowed;
                 }
@@ -64,8 +72,8 @@ fn known(node: &Node) -> BTreeSet<MemberId> {
     node.engine.read(|cluster| cluster.coordinators().filter_map(|member| member.member).collect())
 }
 
-/// Removes two coordinators concurrently, with requests to two different coordinators. They must leave one after the other, and the cluster
-/// must keep working.
+/// Removes two coordinators concurrently, with requests to two different coordinators. They must
+/// leave one after the other, and the cluster must keep working.
 async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     let nodes = cluster(count).await;
     let first = leader(nodes.iter()).await;
@@ -76,23 +84,28 @@ async fn two_are_taken_out_at_once(count: u64, voters_left: usize) {
     let two = others[1];
     let watching = async {
         loop {
-            let leaving: BTreeSet<MemberId> =
-                leads.engine.read(|cluster| cluster.leaving().filter_map(|member| member.member).collect());
-            // Read the voters second. In this test members only lose votes, so a voter now was also a voter at the first read.
+            let leaving: BTreeSet<MemberId> = leads
+                .engine
+                .read(|cluster| cluster.leaving().filter_map(|member| member.member).collect());
+            // Read the voters second. In this test members only lose votes, so a voter now was also
+            // a voter at the first read.
             let leaving: Vec<MemberId> = leaving.intersection(&voters(leads)).copied().collect();
             assert!(leaving.len() <= 1, "{leaving:?} vote and are leaving at once");
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     };
-    // Do not ask a coordinator to remove itself, because it gets no more entries once removed. `one` may be removed before `two`.
-    let asking =
-        async { tokio::join!(take_out(&leads.engine, leave(one)), take_out(&one.engine, leave(two))) };
+    // Do not ask a coordinator to remove itself, because it gets no more entries once removed.
+    // `one` may be removed before `two`.
+    let asking = async {
+        tokio::join!(take_out(&leads.engine, leave(one)), take_out(&one.engine, leave(two)))
+    };
     let (first_said, second_said) = tokio::select! {
         said = asking => said,
         () = watching => unreachable!("it watches for ever"),
     };
     first_said.unwrap().unwrap();
-    // `one` may have been removed before it got the answer; then ask again through a coordinator that stays.
+    // `one` may have been removed before it got the answer; then ask again through a coordinator
+    // that stays.
     if !matches!(second_said, Ok(Ok(_)))
         && let Err(refusal) = take_out(&leads.engine, leave(two)).await.unwrap()
     {

@@ -42,7 +42,11 @@ async fn writes_are_there_after_a_restart_and_applied_once() {
         last = Some((status.applied.unwrap(), status.now));
         let engine = running.engine.clone();
         running.shutdown().await;
-        assert_eq!(engine.linearize().await, Err(Unavailable::NoQuorum), "nothing is answered after the end");
+        assert_eq!(
+            engine.linearize().await,
+            Err(Unavailable::NoQuorum),
+            "nothing is answered after the end"
+        );
     }
 }
 
@@ -227,7 +231,8 @@ async fn the_real_engine_opens_answers_and_opens_again() {
 /// The environment variable that passes the folder to the child process of the test below.
 const CHILD_FOLDER: &str = "LOTE_TEST_REPLICA_FOLDER";
 
-/// The child process that the kill test starts, not a test in itself. It adds names and prints each acknowledged name.
+/// The child process that the kill test starts, not a test in itself. It adds names and prints each
+/// acknowledged name.
 #[tokio::test]
 async fn child_that_writes_until_killed() {
     let Some(folder) = std::env::var_os(CHILD_FOLDER) else { return };
@@ -251,13 +256,18 @@ fn what_was_acknowledged_survives_a_kill() {
     let mut acknowledged = BTreeSet::new();
     for round in 0..10_usize {
         let mut child = Process::new(std::env::current_exe().unwrap())
-            .args(["--exact", "replication::tests::life::child_that_writes_until_killed", "--nocapture"])
+            .args([
+                "--exact",
+                "replication::tests::life::child_that_writes_until_killed",
+                "--nocapture",
+            ])
             .env(CHILD_FOLDER, folder.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // Kill the child after a different number of acknowledgements in each round, while other writes are in flight.
+        // Kill the child after a different number of acknowledgements in each round, while other
+        // writes are in flight.
         let enough = 1 + round * 37 % 211;
         let mut seen = 0;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -274,7 +284,10 @@ fn what_was_acknowledged_survives_a_kill() {
         child.wait().unwrap();
         let whole = rest.len().saturating_sub(1);
         acknowledged.extend(
-            rest[..whole].iter().filter_map(|line| line.strip_prefix("acknowledged ")).map(str::to_owned),
+            rest[..whole]
+                .iter()
+                .filter_map(|line| line.strip_prefix("acknowledged "))
+                .map(str::to_owned),
         );
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -343,7 +356,10 @@ async fn a_full_disk_stops_nothing_but_writes_and_they_go_on_with_room() {
         assert!(matches!(running.add("full").await, Err(Unavailable::Full(_))), "round {round}");
         wait_until(&running, |_| !ballast.exists()).await;
         for _ in 0..20 {
-            assert!(matches!(running.add("full").await, Err(Unavailable::Full(_))), "round {round}");
+            assert!(
+                matches!(running.add("full").await, Err(Unavailable::Full(_))),
+                "round {round}"
+            );
         }
         running.engine.linearize().await.unwrap();
         disk.make_room();

@@ -1,11 +1,13 @@
 //! Members that talk over libp2p on loopback: the real engine, real folders, real sockets.
 //!
-//! A test "kills" a member by ending the runtime of its network, which looks like a killed process to the others. `life.rs` tests
-//! the disk of a killed process.
+//! A test "kills" a member by ending the runtime of its network, which looks like a killed process
+//! to the others. `life.rs` tests the disk of a killed process.
 
 use crate::engine::{Engine, Unavailable};
 use crate::replication::peers::link::Link;
-use crate::replication::peers::wire::{RaftAnswer, RaftQuestion, SnapshotAnswer, SnapshotHead, WireVote};
+use crate::replication::peers::wire::{
+    RaftAnswer, RaftQuestion, SnapshotAnswer, SnapshotHead, WireVote,
+};
 use crate::replication::{
     Config, Error, Member, MemberId, Reading, Replica, Role as RaftRole, Start, SystemTime, Time,
     open_member, open_member_at,
@@ -55,7 +57,8 @@ impl Stopped {
                 let Stopped { identity, address, folder, .. } = self;
                 // A recovered member has a new number.
                 let id = replica.status().member;
-                let node = Node { id, engine, replica, network, runtime, identity, address, folder };
+                let node =
+                    Node { id, engine, replica, network, runtime, identity, address, folder };
                 node.keep_membership(desired);
                 Ok(node)
             }
@@ -83,7 +86,8 @@ impl Drop for Background {
 
 /// A network with a runtime of its own, on a given address.
 async fn network(identity: &Identity, listen: &Multiaddr) -> (Network, Background) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let runtime = Background(Some(runtime));
     for _ in 0..1_000 {
         let config = net::Config::new(identity.clone(), vec![listen.clone()]);
@@ -204,7 +208,12 @@ pub(super) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) ->
 }
 
 pub(super) fn voters(node: &Node) -> BTreeSet<MemberId> {
-    node.replica.members().into_iter().filter(|(_, status)| status.is_voter).map(|(id, _)| id).collect()
+    node.replica
+        .members()
+        .into_iter()
+        .filter(|(_, status)| status.is_voter)
+        .map(|(id, _)| id)
+        .collect()
 }
 
 pub(super) async fn three() -> (Vec<Node>, Desired) {
@@ -248,7 +257,8 @@ pub(super) async fn leader<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) ->
     .await
 }
 
-/// Waits until all members have applied the same entry and have the same hash of everything ever written.
+/// Waits until all members have applied the same entry and have the same hash of everything ever
+/// written.
 pub(super) async fn same_state(nodes: &[&Node]) {
     until("the same state everywhere", || {
         let states: BTreeSet<_> = nodes
@@ -279,12 +289,18 @@ async fn every_member_takes_writes_and_shows_those_of_the_others() {
         added.insert(name);
         let reader = &nodes[(n + 1) % 3];
         reader.engine.linearize().await.unwrap();
-        assert_eq!(reader.tasks(), added, "member {} reads what was acknowledged before", reader.id);
+        assert_eq!(
+            reader.tasks(),
+            added,
+            "member {} reads what was acknowledged before",
+            reader.id
+        );
     }
     // Commands submitted to one member are applied in submission order.
     let follower = nodes.iter().find(|node| node.id != first).unwrap();
-    let waits: Vec<_> =
-        (0..300).map(|n| follower.engine.submit_action(ACCOUNT, add(&format!("s{n}"))).unwrap()).collect();
+    let waits: Vec<_> = (0..300)
+        .map(|n| follower.engine.submit_action(ACCOUNT, add(&format!("s{n}"))).unwrap())
+        .collect();
     let mut last = 0;
     for (n, wait) in waits.into_iter().enumerate() {
         let outcome = wait.await.unwrap().unwrap();
@@ -296,9 +312,13 @@ async fn every_member_takes_writes_and_shows_those_of_the_others() {
     // A repeated command gets its original answer from every member.
     let mut answers = Vec::new();
     for node in &nodes {
-        answers.push(node.engine.propose_command(Node::command(77, add("repeated"))).await.unwrap());
+        answers
+            .push(node.engine.propose_command(Node::command(77, add("repeated"))).await.unwrap());
     }
-    assert!(answers[0].is_ok() && answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
+    assert!(
+        answers[0].is_ok() && answers.iter().all(|answer| *answer == answers[0]),
+        "{answers:?}"
+    );
     same_state(&nodes.iter().collect::<Vec<_>>()).await;
     for node in &nodes {
         node.replica.shutdown().await;
@@ -312,7 +332,8 @@ async fn the_leader_dies_under_load_and_comes_back() {
     let first = leader(nodes.iter()).await;
     let place = nodes.iter().position(|node| node.id == first).unwrap();
     let mut dead = nodes.remove(place);
-    // Clients of the two followers write one task at a time. A write in flight when the leader dies is answered once.
+    // Clients of the two followers write one task at a time. A write in flight when the leader dies
+    // is answered once.
     let stop = Arc::new(AtomicBool::new(false));
     let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
     let writers: Vec<_> = (0..8)
@@ -347,7 +368,11 @@ async fn the_leader_dies_under_load_and_comes_back() {
     }
     for node in &nodes {
         node.engine.linearize().await.unwrap();
-        assert_eq!(node.tasks(), *acknowledged.lock(), "nothing lost, nothing that was not answered");
+        assert_eq!(
+            node.tasks(),
+            *acknowledged.lock(),
+            "nothing lost, nothing that was not answered"
+        );
     }
     let back = dead.restart(&desired).await;
     introduce(&[&nodes[0], &nodes[1], &back]);
@@ -375,16 +400,21 @@ async fn a_new_member_is_brought_up_by_a_snapshot_and_members_leave() {
     same_state(&nodes.iter().collect::<Vec<_>>()).await;
     let status = nodes[3].replica.status();
     assert!(status.snapshot.is_some() && status.applied > Some(200), "{status:?}");
-    assert_eq!((status.role, voters(&nodes[3]).len()), (RaftRole::Learner, 3), "a fourth does not vote");
+    assert_eq!(
+        (status.role, voters(&nodes[3]).len()),
+        (RaftRole::Learner, 3),
+        "a fourth does not vote"
+    );
     nodes[3].add("through-a-learner").await.unwrap();
 
-    // The new member replaces a leaving one, and then the cluster shrinks to one. The number of voters stays odd, and no write is
-    // refused.
+    // The new member replaces a leaving one, and then the cluster shrinks to one. The number of
+    // voters stays odd, and no write is refused.
     let gone = if first == 3 { 2 } else { 3 };
     desired.lock().remove(&gone);
     let expected: BTreeSet<MemberId> = desired.lock().keys().copied().collect();
     until("the fourth votes", || (voters(&nodes[3]) == expected).then_some(())).await;
-    until("the other has left", || (!nodes[3].replica.members().contains_key(&gone)).then_some(())).await;
+    until("the other has left", || (!nodes[3].replica.members().contains_key(&gone)).then_some(()))
+        .await;
     nodes[3].add("after-the-change").await.unwrap();
     desired.lock().retain(|id, _| *id == 4);
     until("one is left", || (voters(&nodes[3]) == BTreeSet::from([4])).then_some(())).await;
@@ -405,8 +435,9 @@ async fn a_member_without_room_for_a_snapshot_refuses_it_until_there_is() {
     until("a purged log", || leads.replica.status().purged.filter(|purged| *purged > 50)).await;
     let fourth = Node::start(4, &desired).await;
     // The first two snapshot transfers fail with a full disk.
-    let blocked: Vec<_> =
-        (1..=2).map(|n| fourth.folder.path().join(format!("raft/snapshots/received-{n}.new"))).collect();
+    let blocked: Vec<_> = (1..=2)
+        .map(|n| fourth.folder.path().join(format!("raft/snapshots/received-{n}.new")))
+        .collect();
     for path in &blocked {
         std::os::unix::fs::symlink("/dev/full", path).unwrap();
     }
@@ -414,7 +445,10 @@ async fn a_member_without_room_for_a_snapshot_refuses_it_until_there_is() {
     introduce(&nodes.iter().collect::<Vec<_>>());
     desired.lock().insert(4, nodes[3].member());
     same_state(&nodes.iter().collect::<Vec<_>>()).await;
-    assert!(blocked.iter().all(|path| path.symlink_metadata().is_err()), "both were met, and removed");
+    assert!(
+        blocked.iter().all(|path| path.symlink_metadata().is_err()),
+        "both were met, and removed"
+    );
     let status = nodes[3].replica.status();
     assert_eq!(status.stopped, None);
     assert!(status.snapshot.is_some() && status.applied > Some(200), "{status:?}");
@@ -466,7 +500,8 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
     const HOUR: i64 = 3_600_000;
     const YEAR: i64 = 365 * 24 * HOUR;
     let clocks = [(); 3].map(|()| Arc::new(SetWrong::default()));
-    let (nodes, _desired) = voting_at(clocks.clone().into_iter().map(|clock| clock as Arc<dyn Time>)).await;
+    let (nodes, _desired) =
+        voting_at(clocks.clone().into_iter().map(|clock| clock as Arc<dyn Time>)).await;
     let clock = |id: MemberId| &clocks[id as usize - 1].by_ms;
     let node = |id: MemberId| &nodes[id as usize - 1];
     let mut count = 0;
@@ -483,7 +518,8 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
         let before = node(first).replica.status().now;
         clock(first).store(by_ms, Ordering::Relaxed);
         let others: Vec<&Node> = nodes.iter().filter(|node| node.id != first).collect();
-        // Keep writing at the old leader: if it replicated these writes, the log entries would act as heartbeats.
+        // Keep writing at the old leader: if it replicated these writes, the log entries would act
+        // as heartbeats.
         let writing = async {
             for n in 0.. {
                 node(first).add(&format!("at-{first}-{by_ms}-{n}")).await.unwrap();
@@ -494,8 +530,10 @@ async fn a_member_whose_clock_is_off_does_not_lead() {
             () = writing => panic!("it does not end"),
         };
         assert_ne!(second, first);
-        until("it follows", || (node(first).replica.status().leader == Some(second)).then_some(())).await;
-        // The member with the wrong clock still serves requests, and all members see that clock's offset. Cluster time is unaffected.
+        until("it follows", || (node(first).replica.status().leader == Some(second)).then_some(()))
+            .await;
+        // The member with the wrong clock still serves requests, and all members see that clock's
+        // offset. Cluster time is unaffected.
         for node in &nodes {
             count += 1;
             node.add(&format!("t{count}")).await.unwrap();
@@ -524,7 +562,8 @@ async fn an_isolated_leader_accepts_no_write() {
     // Both sides cut the connection.
     old.network.set_allowed(BTreeMap::new());
     introduce(&rest);
-    let (lost, read) = tokio::join!(old.engine.propose(ACCOUNT, add("lost")), old.engine.linearize());
+    let (lost, read) =
+        tokio::join!(old.engine.propose(ACCOUNT, add("lost")), old.engine.linearize());
     assert_eq!((lost, read), (Err(Unavailable::NoQuorum), Err(Unavailable::NoQuorum)));
     leader(rest.iter().copied()).await;
     rest[0].add("meanwhile").await.unwrap();
@@ -601,7 +640,10 @@ async fn a_coordinator_speaks_for_nobody_but_itself() {
     };
     for asked in question(1, true).into_iter().chain(question(3, false)) {
         let answer = link.ask(asked).await.unwrap();
-        assert!(matches!(&answer, RaftAnswer::Refused(why) if why.contains("is not member")), "{answer:?}");
+        assert!(
+            matches!(&answer, RaftAnswer::Refused(why) if why.contains("is not member")),
+            "{answer:?}"
+        );
     }
     // An invalid snapshot does no harm either, and its announced name and length are not trusted.
     for (size_bytes, sent) in [(5, &b"wrong"[..]), (u64::MAX, b""), (0, b"")] {
@@ -614,8 +656,8 @@ async fn a_coordinator_speaks_for_nobody_but_itself() {
         assert!(matches!(&answer, Some(SnapshotAnswer::Refused(_))), "{answer:?}");
     }
     let left = std::fs::read_dir(target.folder.path().join("raft/snapshots")).unwrap();
-    let received =
-        left.filter(|entry| entry.as_ref().unwrap().file_name().to_string_lossy().contains("received"));
+    let received = left
+        .filter(|entry| entry.as_ref().unwrap().file_name().to_string_lossy().contains("received"));
     assert_eq!(received.count(), 0, "nothing is left of it");
     assert_eq!(target.replica.status().term, term, "it was not heard");
     target.add("as-before").await.unwrap();
@@ -630,7 +672,8 @@ async fn a_folder_keeps_its_number() {
     let folder = tempfile::tempdir().unwrap();
     let nothing = open_member(config(&folder), Start::Resume, None).await.map(|_| ());
     assert!(matches!(nothing, Err(Error::NoMember { .. })), "{nothing:?}");
-    let (_engine, replica) = open_member(config(&folder), Start::Join { member: 5 }, None).await.unwrap();
+    let (_engine, replica) =
+        open_member(config(&folder), Start::Join { member: 5 }, None).await.unwrap();
     assert_eq!((replica.status().member, replica.status().role), (5, RaftRole::Learner));
     replica.shutdown().await;
     // A member that waits to be added must not create a second cluster.
@@ -640,8 +683,10 @@ async fn a_folder_keeps_its_number() {
     replica.shutdown().await;
     let other = open_member(config(&folder), Start::Join { member: 6 }, None).await.map(|_| ());
     assert!(matches!(other, Err(Error::OtherMember { found: 5, asked: 6, .. })), "{other:?}");
-    // The folder joined as number 4 and was recovered later, so it keeps the number from the recovery.
-    let (_engine, replica) = open_member(config(&folder), Start::Join { member: 4 }, None).await.unwrap();
+    // The folder joined as number 4 and was recovered later, so it keeps the number from the
+    // recovery.
+    let (_engine, replica) =
+        open_member(config(&folder), Start::Join { member: 4 }, None).await.unwrap();
     assert_eq!(replica.status().member, 5);
     replica.shutdown().await;
 }

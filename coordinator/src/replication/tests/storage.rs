@@ -16,7 +16,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine<Toy>, tempfile::TempDir> fo
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, StateMachine<Toy>), StorageError<MemberId>> {
         let folder = tempfile::tempdir().unwrap();
-        let options = Options { inline: true, segment_bytes: 100_000, cache_bytes: 50, ..Options::default() };
+        let options =
+            Options { inline: true, segment_bytes: 100_000, cache_bytes: 50, ..Options::default() };
         let log = Log::open(Arc::new(SimulatedDisk::new()), &options).unwrap();
         let snapshots = Snapshots::open(folder.path()).unwrap();
         let applier = Applier::open(Arc::new(Toy::new()), Box::new(MemoryHome), snapshots).unwrap();
@@ -45,8 +46,8 @@ macro_rules! run_suite {
     }};
 }
 
-/// Skips one test: `get_initial_state_membership_from_log_and_sm` appends entry 1 after the log was purged up to 2, which Raft never does
-/// and our log refuses.
+/// Skips one test: `get_initial_state_membership_from_log_and_sm` appends entry 1 after the log was
+/// purged up to 2, which Raft never does and our log refuses.
 #[tokio::test]
 async fn passes_the_suite_of_openraft() {
     let failed = run_suite!(

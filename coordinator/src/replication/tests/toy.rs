@@ -4,7 +4,8 @@ use crate::engine::{Engine, Request, Unavailable};
 use crate::replication::{Config, Error, Machine, Member, Replica, Start, SystemTime};
 use crate::state::version::NEWEST;
 use crate::state::{
-    Action, Batch, Cluster, ClusterVersion, Command, IdempotencyKey, LoadError, Outcome, Reply, Stamp, keys,
+    Action, Batch, Cluster, ClusterVersion, Command, IdempotencyKey, LoadError, Outcome, Reply,
+    Stamp, keys,
 };
 use crate::store::{self, MemoryStore, Store, SwitchStore, Write};
 use lote_shared::model::AccountId;
@@ -101,7 +102,12 @@ pub struct Running {
 
 /// Small segments and frequent snapshots, so that short tests exercise them.
 pub fn config(folder: &Path) -> Config {
-    Config { snapshot_entries: Some(40), keep_entries: 5, segment_bytes: 30_000, ..Config::new(folder) }
+    Config {
+        snapshot_entries: Some(40),
+        keep_entries: 5,
+        segment_bytes: 30_000,
+        ..Config::new(folder)
+    }
 }
 
 pub async fn start(config: Config) -> Result<Running, Error> {

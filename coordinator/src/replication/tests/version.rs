@@ -1,4 +1,5 @@
-//! Tests a member, on a real folder, with a cluster version that its build does not support. Also tests the engine's version check.
+//! Tests a member, on a real folder, with a cluster version that its build does not support. Also
+//! tests the engine's version check.
 
 use crate::engine::{Engine, Unavailable};
 use crate::replication::folder::note_version;
@@ -36,7 +37,10 @@ async fn what_the_version_does_not_allow_is_not_proposed() {
     assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Err(not_yet.clone()));
     assert_eq!(engine.submit_action(keys::CLUSTER, limit()).err(), Some(not_yet));
     assert_eq!(replica.status().applied, applied, "an older build would have stopped at it");
-    assert_eq!(engine.propose(keys::CLUSTER, raise(ClusterVersion::V9)).await, Ok(Ok(Outcome::Done)));
+    assert_eq!(
+        engine.propose(keys::CLUSTER, raise(ClusterVersion::V9)).await,
+        Ok(Ok(Outcome::Done))
+    );
     assert_eq!(engine.propose(keys::CLUSTER, limit()).await, Ok(Ok(Outcome::Done)));
     replica.shutdown().await;
 }
@@ -50,14 +54,21 @@ async fn a_member_stops_at_a_raise_that_its_build_does_not_support_and_stores_no
     let raised = engine.propose(keys::CLUSTER, raise(BEYOND)).await;
     assert_eq!(raised, Err(Unavailable::NoQuorum));
     let why = replica.stopped().await;
-    assert!(why.contains(&format!("version {BEYOND}")) && why.contains("start a newer build"), "{why}");
+    assert!(
+        why.contains(&format!("version {BEYOND}")) && why.contains("start a newer build"),
+        "{why}"
+    );
     let after = replica.status();
     assert_eq!((after.applied, after.state_hash), (before.applied, before.state_hash));
     replica.shutdown().await;
     // A restart fails too, because the entry stays in the log until a newer build applies it.
     let again = start(folder.path()).await.map(|_| ()).unwrap_err().to_string();
-    assert!(again.contains(&format!("version {BEYOND}")) && again.contains("start a newer build"), "{again}");
-    // Recovery with this build must fail too, because it would lose the entries after the version upgrade.
+    assert!(
+        again.contains(&format!("version {BEYOND}")) && again.contains("start a newer build"),
+        "{again}"
+    );
+    // Recovery with this build must fail too, because it would lose the entries after the version
+    // upgrade.
     let error = loop {
         match crate::replication::recover::force_single(folder.path()) {
             // Retry: the member that failed to start has not unlocked its folder yet.
@@ -80,7 +91,9 @@ async fn a_state_of_a_newer_version_is_refused_and_not_moved_aside() {
     let current = std::fs::read_to_string(states.join("current")).unwrap();
     let store = SledStore::open(&states.join(current.trim()), 1 << 20).unwrap();
     let row = codec::encode(1, &(BEYOND, Timestamp(7))).unwrap();
-    store.write(&[(keys::key(keys::CLUSTER, keys::Table::Membership, &[4]).into_vec(), Some(row))]).unwrap();
+    store
+        .write(&[(keys::key(keys::CLUSTER, keys::Table::Membership, &[4]).into_vec(), Some(row))])
+        .unwrap();
     store.flush().unwrap();
     drop(store);
     for _ in 0..2 {
@@ -100,7 +113,9 @@ async fn the_noted_version_is_refused_before_anything_is_read_and_only_grows() {
     drop(engine);
     let noted = || std::fs::read_to_string(folder.path().join("format-version")).unwrap();
     assert_eq!(noted(), "8\n");
-    for (version, expected) in [(ClusterVersion::V8, 8), (NEWEST, NEWEST.0), (ClusterVersion::V8, NEWEST.0)] {
+    for (version, expected) in
+        [(ClusterVersion::V8, 8), (NEWEST, NEWEST.0), (ClusterVersion::V8, NEWEST.0)]
+    {
         note_version(folder.path(), version).unwrap();
         assert_eq!(noted(), format!("{expected}\n"));
         let (_, replica) = start(folder.path()).await.unwrap();

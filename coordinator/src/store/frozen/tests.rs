@@ -1,4 +1,5 @@
-//! Tests that a point-in-time view returns exactly the original rows, whatever is written between two reads.
+//! Tests that a point-in-time view returns exactly the original rows, whatever is written between
+//! two reads.
 
 use super::*;
 use crate::store::{MemoryStore, SledStore, Write, rows};
@@ -21,8 +22,9 @@ fn write(frozen: &mut Frozen, batch: &[Write]) {
 }
 
 fn text(rows: &[Row]) -> String {
-    let row =
-        |(key, value): &Row| format!("{}={}", String::from_utf8_lossy(key), String::from_utf8_lossy(value));
+    let row = |(key, value): &Row| {
+        format!("{}={}", String::from_utf8_lossy(key), String::from_utf8_lossy(value))
+    };
     rows.iter().map(row).collect::<Vec<_>>().join(" ")
 }
 
@@ -32,7 +34,8 @@ fn each_store(case: impl Fn(Arc<dyn Store>)) {
     case(Arc::new(SledStore::open(&folder.path().join("db"), 16 * 1024 * 1024).unwrap()));
 }
 
-/// Freezes the rows `first`, then alternates between reading one row and writing one batch. The reads must yield `expected`.
+/// Freezes the rows `first`, then alternates between reading one row and writing one batch. The
+/// reads must yield `expected`.
 #[track_caller]
 fn check(first: &str, batches: &[&str], expected: &str) {
     each_store(|store| {
@@ -82,22 +85,28 @@ fn a_slice_is_bounded_in_rows_and_bytes_and_always_moves_on() {
     each_store(|store| {
         let rows: Vec<Write> = (0..100_u8).map(|n| (vec![n], Some(vec![n; 99]))).collect();
         store.write(&rows).unwrap();
-        for (rows_max, bytes_max, expected) in
-            [(10, usize::MAX, 10), (usize::MAX, 1_000, 10), (usize::MAX, 901, 10), (0, 0, 1), (1, 0, 1)]
-        {
+        for (rows_max, bytes_max, expected) in [
+            (10, usize::MAX, 10),
+            (usize::MAX, 1_000, 10),
+            (usize::MAX, 901, 10),
+            (0, 0, 1),
+            (1, 0, 1),
+        ] {
             let max = SliceMax { rows: rows_max, bytes: bytes_max };
             let mut frozen = Frozen::new(store.clone());
             assert_eq!(frozen.next_slice(max).unwrap().unwrap().len(), expected, "{max:?}");
         }
         // Rows added or deleted since the freeze also count towards the size limit of one read.
         let mut frozen = Frozen::new(store.clone());
-        let new: Vec<Write> = (0..1_000_u16).map(|n| (n.to_be_bytes().to_vec(), Some(vec![]))).collect();
+        let new: Vec<Write> =
+            (0..1_000_u16).map(|n| (n.to_be_bytes().to_vec(), Some(vec![]))).collect();
         write(&mut frozen, &new);
         let gone: Vec<Write> = rows.iter().map(|(key, _)| (key.clone(), None)).collect();
         write(&mut frozen, &gone);
         let mut slices = 0;
         let mut found = Vec::new();
-        while let Some(slice) = frozen.next_slice(SliceMax { rows: 10, bytes: usize::MAX }).unwrap() {
+        while let Some(slice) = frozen.next_slice(SliceMax { rows: 10, bytes: usize::MAX }).unwrap()
+        {
             slices += 1;
             found.extend(slice.into_iter().map(|(key, value)| (key, Some(value))));
         }

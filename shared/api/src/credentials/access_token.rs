@@ -1,8 +1,8 @@
 //! The text of an account's access token.
 //!
-//! `lote2.<account>.<number>.<expires>.<MAC>`: the account's name, the token's number, the expiry in seconds since 1970, and the
-//! HMAC-SHA256 of the preceding text in URL-safe base64. Number 0 stands for the holder of the account's key; that token's expiry may be 0,
-//! which means never.
+//! `lote2.<account>.<number>.<expires>.<MAC>`: the account's name, the token's number, the expiry
+//! in seconds since 1970, and the HMAC-SHA256 of the preceding text in URL-safe base64. Number 0
+//! stands for the holder of the account's key; that token's expiry may be 0, which means never.
 
 use super::sign;
 use base64::Engine;
@@ -46,7 +46,9 @@ impl Claim {
         }
         let (said, mac) = text.rsplit_once('.')?;
         let mac = URL_SAFE_NO_PAD.decode(mac).ok()?.try_into().ok()?;
-        let [PREFIX, account, number, expires] = said.split('.').collect::<Vec<_>>()[..] else { return None };
+        let [PREFIX, account, number, expires] = said.split('.').collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let claim = Claim {
             account: account.to_owned(),
             number: number.parse().ok()?,

@@ -1,7 +1,8 @@
-//! The text of a join token: one line that holds the addresses to contact, the authority to trust, and the secret.
+//! The text of a join token: one line that holds the addresses to contact, the authority to trust,
+//! and the secret.
 //!
-//! The format is `lote1.`, then base64url of the encoded body and four bytes of its hash. The hash distinguishes a truncated or mistyped
-//! token from one that is no longer valid.
+//! The format is `lote1.`, then base64url of the encoded body and four bytes of its hash. The hash
+//! distinguishes a truncated or mistyped token from one that is no longer valid.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -29,7 +30,10 @@ pub struct Token {
 /// Omits the secret, to keep it out of logs.
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Token").field("id", &self.id).field("role", &self.role).finish_non_exhaustive()
+        f.debug_struct("Token")
+            .field("id", &self.id)
+            .field("role", &self.role)
+            .finish_non_exhaustive()
     }
 }
 
@@ -63,14 +67,16 @@ impl Token {
         let text = text.trim();
         let Some(body) = text.strip_prefix(PREFIX) else {
             let kind = text.split('.').next().unwrap_or("");
-            let newer = kind.strip_prefix("lote").is_some_and(|n| n.parse::<u32>().is_ok_and(|n| n > 1));
+            let newer =
+                kind.strip_prefix("lote").is_some_and(|n| n.parse::<u32>().is_ok_and(|n| n > 1));
             return Err(if newer { Error::Newer(kind.to_owned()) } else { Error::NotAToken });
         };
         if text.len() > TEXT_MAX {
             return Err(Error::Damaged("it is too long"));
         }
-        let bytes =
-            URL_SAFE_NO_PAD.decode(body).map_err(|_| Error::Damaged("a character does not belong there"))?;
+        let bytes = URL_SAFE_NO_PAD
+            .decode(body)
+            .map_err(|_| Error::Damaged("a character does not belong there"))?;
         let (bytes, check) =
             bytes.split_last_chunk::<CHECK_BYTES>().ok_or(Error::Damaged("it is too short"))?;
         if blake3::hash(bytes).as_bytes()[..CHECK_BYTES] != check[..] {

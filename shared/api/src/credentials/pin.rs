@@ -1,8 +1,10 @@
-//! Certificate pinning: a TLS client that knows a server only by the fingerprint of its authority's certificate.
+//! Certificate pinning: a TLS client that knows a server only by the fingerprint of its authority's
+//! certificate.
 //!
-//! The server must show that certificate, and its own certificate must be current and signed by the authority. Host names are not compared:
-//! the fingerprint came through a channel that the operator trusts (the token, the data folder), and only coordinators hold keys that the
-//! authority has certified.
+//! The server must show that certificate, and its own certificate must be current and signed by the
+//! authority. Host names are not compared: the fingerprint came through a channel that the operator
+//! trusts (the token, the data folder), and only coordinators hold keys that the authority has
+//! certified.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -19,7 +21,8 @@ struct Pinned {
     provider: Arc<CryptoProvider>,
 }
 
-/// Builds a TLS client configuration that trusts only servers certified by the authority with this fingerprint.
+/// Builds a TLS client configuration that trusts only servers certified by the authority with this
+/// fingerprint.
 pub fn client(fingerprint: [u8; 32]) -> Result<rustls::ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Arc::new(Pinned { fingerprint, provider: provider.clone() });
@@ -42,7 +45,8 @@ impl ServerCertVerifier for Pinned {
         let named = intermediates.iter().find(|shown| fingerprint(shown) == self.fingerprint);
         let Some(authority) = named else {
             return Err(Error::General(format!(
-                "the server belongs to another cluster: it shows no authority with the fingerprint {}",
+                "the server belongs to another cluster: it shows no authority with the \
+                 fingerprint {}",
                 hex(&self.fingerprint)
             )));
         };

@@ -1,7 +1,9 @@
-//! The yardstick on the pure rule: seeded histories of jobs, cancels, edits, requeues and crashes, each beside a shared folder.
+//! The yardstick on the pure rule: seeded histories of jobs, cancels, edits, requeues and crashes,
+//! each beside a shared folder.
 //!
-//! Every write has a content of its own. A version may be gone at the end only if somebody who saw it replaced or removed it. Where the
-//! folder differs from the shared one, in which the last change wins, a delivery must have reported that path.
+//! Every write has a content of its own. A version may be gone at the end only if somebody who saw
+//! it replaced or removed it. Where the folder differs from the shared one, in which the last
+//! change wins, a delivery must have reported that path.
 
 use crate::folders::deliver::{Arrival, deliver};
 use crate::folders::index::{Content, Entry, Index, parents};
@@ -27,7 +29,9 @@ fn content(version: u64) -> Content {
 
 fn files_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Files {
     entries
-        .filter_map(|entry| Some((*PATHS.iter().find(|path| path.as_bytes() == entry.path)?, entry.length())))
+        .filter_map(|entry| {
+            Some((*PATHS.iter().find(|path| path.as_bytes() == entry.path)?, entry.length()))
+        })
         .collect()
 }
 
@@ -35,10 +39,15 @@ fn files_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Files {
 fn tree(base: &Files, now: &Files) -> Index {
     let mut entries = BTreeMap::new();
     let mut add = |path: &[u8], content, base| {
-        entries.insert(path.to_vec(), Entry { path: path.to_vec(), content, base, ..Entry::default() })
+        entries
+            .insert(path.to_vec(), Entry { path: path.to_vec(), content, base, ..Entry::default() })
     };
     for path in PATHS.into_iter().filter(|path| base.get(path) != now.get(path)) {
-        add(path.as_bytes(), now.get(path).copied().map(content), base.get(path).copied().map(content));
+        add(
+            path.as_bytes(),
+            now.get(path).copied().map(content),
+            base.get(path).copied().map(content),
+        );
         for folder in parents(path.as_bytes()) {
             let existed = base.keys().any(|known| known.as_bytes().starts_with(folder));
             add(folder, Some(Content::Folder), existed.then_some(Content::Folder));
@@ -153,9 +162,12 @@ impl History {
 
     fn deliver(&mut self, task: &RunningTask, kind: ResultKind) {
         let index = tree(&task.base, &task.view);
-        let origin =
-            ResultOrigin { facts: ResultFacts { kind, ..ResultFacts::default() }, ..task.origin.clone() };
-        let arrival = Arrival { index: &index, origin: &origin, snapshot: None, now: Timestamp(self.tick()) };
+        let origin = ResultOrigin {
+            facts: ResultFacts { kind, ..ResultFacts::default() },
+            ..task.origin.clone()
+        };
+        let arrival =
+            Arrival { index: &index, origin: &origin, snapshot: None, now: Timestamp(self.tick()) };
 
         let report = deliver(&mut self.folder, &mut self.ledger, arrival).unwrap();
         if self.random.random_bool(0.1) {
@@ -165,7 +177,8 @@ impl History {
         }
 
         if !kind.is_interim() {
-            let tallies = [report.conflicts, report.kept].into_iter().chain(report.remarks.0.into_values());
+            let tallies =
+                [report.conflicts, report.kept].into_iter().chain(report.remarks.0.into_values());
             self.reported.extend(tallies.filter(|tally| tally.0 > 0).map(|Tally(_, path)| path));
             self.change_shared(&task.base, &task.view);
         }
@@ -184,7 +197,12 @@ impl History {
 
     fn start_again(&mut self, mut origin: ResultOrigin, base: Files) {
         origin.author.attempt += 1;
-        self.running.push(RunningTask { origin, view: base.clone(), last_round: base.clone(), base });
+        self.running.push(RunningTask {
+            origin,
+            view: base.clone(),
+            last_round: base.clone(),
+            base,
+        });
     }
 
     fn step(&mut self, has_rounds: bool) {

@@ -1,4 +1,5 @@
-//! Gives a delivered file the owner, group, mode and ACL that it would have after a run in the folder itself.
+//! Gives a delivered file the owner, group, mode and ACL that it would have after a run in the
+//! folder itself.
 
 use super::root::open_in;
 use crate::folders::index::set_mode;
@@ -29,13 +30,15 @@ pub fn has_acl(file: &File) -> io::Result<bool> {
     Ok(attribute(file, ACCESS_ACL)?.is_some() || attribute(file, DEFAULT_ACL)?.is_some())
 }
 
-/// Whether a default ACL of `folder` decides the mode of a new entry, which then has to be created with the widest mode.
+/// Whether a default ACL of `folder` decides the mode of a new entry, which then has to be created
+/// with the widest mode.
 pub fn follows_default_acl(folder: &File, mode: ModeChange) -> io::Result<bool> {
     let is_usual = matches!(mode, ModeChange::Usual(_));
     Ok(is_usual && attribute(&open_in(folder, b".", OFlags::RDONLY)?, DEFAULT_ACL)?.is_some())
 }
 
-/// Gives `new` the owner, group, mode and ACL of `old`. Returns false if the user may not, as for a colleague's file.
+/// Gives `new` the owner, group, mode and ACL of `old`. Returns false if the user may not, as for a
+/// colleague's file.
 pub fn inherit(new: &File, old: &File) -> io::Result<bool> {
     let wanted = old.metadata()?;
     let present = new.metadata()?;
@@ -48,7 +51,8 @@ pub fn inherit(new: &File, old: &File) -> io::Result<bool> {
     if attribute(new, ACCESS_ACL)?.is_some() {
         fs::fremovexattr(new, ACCESS_ACL)?;
     }
-    // With an ACL the group's bits are its mask, so the mode alone would open the file to the group.
+    // With an ACL the group's bits are its mask, so the mode alone would open the file to the
+    // group.
     match attribute(old, ACCESS_ACL)? {
         Some(acl) => fs::fsetxattr(new, ACCESS_ACL, &acl, XattrFlags::empty())?,
         None => set_mode(new, wanted.mode() & 0o777)?,

@@ -76,7 +76,8 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
         draft.publish(old.as_ref())
     }
 
-    /// Writes a file's draft. Returns false if the old file itself took the content, because a new file could not get its owner or group.
+    /// Writes a file's draft. Returns false if the old file itself took the content, because a new
+    /// file could not get its owner or group.
     fn fill(
         &mut self,
         draft: &Draft,
@@ -118,12 +119,16 @@ impl<'a, R: Read + Seek> DiskFolder<'a, R> {
 
         file.seek(SeekFrom::Start(from))?;
         self.tree.seek(SeekFrom::Start(offset))?;
-        if Content::of_file((&file).take(shared))? != Content::of_file((&mut self.tree).take(shared))? {
+        if Content::of_file((&file).take(shared))?
+            != Content::of_file((&mut self.tree).take(shared))?
+        {
             return Ok(None);
         }
 
-        if let Err(error) = io::copy(&mut (&mut self.tree).take(entry.length() - shared), &mut file) {
-            // Half of the new bytes would look like an edit of the user when the delivery is repeated.
+        if let Err(error) = io::copy(&mut (&mut self.tree).take(entry.length() - shared), &mut file)
+        {
+            // Half of the new bytes would look like an edit of the user when the delivery is
+            // repeated.
             file.set_len(from + present)?;
             return Err(error);
         }
@@ -142,8 +147,14 @@ fn make_folder(parent: &File, name: &[u8], mode: ModeChange) -> io::Result<()> {
     change_mode(&open_in(parent, name, OFlags::DIRECTORY)?, mode)
 }
 
-/// Copies a draft into the file that it replaces, as the task would have written it in a shared folder.
-fn overwrite(mut file: &File, judged: &Metadata, mut draft: &File, mode: ModeChange) -> io::Result<()> {
+/// Copies a draft into the file that it replaces, as the task would have written it in a shared
+/// folder.
+fn overwrite(
+    mut file: &File,
+    judged: &Metadata,
+    mut draft: &File,
+    mode: ModeChange,
+) -> io::Result<()> {
     let now = file.metadata()?;
     // Another link may be outside the folder, or keep this version aside.
     if !is_unchanged(&now, judged) || now.nlink() > 1 {
@@ -182,14 +193,16 @@ impl<R: Read + Seek> Destination for DiskFolder<'_, R> {
     fn remove(&mut self, path: &[u8]) -> io::Result<bool> {
         let Some(old) = self.judged.remove(path) else { return Ok(false) };
         let (folder, name) = split(path);
-        let removed = self.root.enter(folder).and_then(|folder| Draft::new(&folder, name).remove(&old));
+        let removed =
+            self.root.enter(folder).and_then(|folder| Draft::new(&folder, name).remove(&old));
         Ok(self.unless_obstructed(path, removed)?.is_some())
     }
 
     fn adjust(&mut self, entry: &Entry, mode: ModeChange) {
         let Ok(file) = self.root.open_file(&entry.path, OFlags::RDONLY) else { return };
         let Ok(found) = file.metadata() else { return };
-        // Errors are expected on another user's files, whose mode the task could not have changed in place either.
+        // Errors are expected on another user's files, whose mode the task could not have changed
+        // in place either.
         if entry.is_folder() && found.is_dir() {
             let _ = change_mode(&file, mode);
         } else if !entry.is_folder() && found.is_file() && found.nlink() == 1 {
@@ -204,17 +217,21 @@ impl<R: Read + Seek> Destination for DiskFolder<'_, R> {
     }
 
     fn keep_aside(&mut self, name: &[u8], item @ (entry, _): Item) -> io::Result<Vec<u8>> {
-        self.shelf.place(self.root, ("", name), |path| match self.root.look(path, &self.writers)?.0 {
-            Found::Nothing => self.put(path, item, ModeChange::Set(entry.mode), None),
-            Found::Present(here) if Some(&here.content) == entry.content.as_ref() => Ok(()),
-            _ => Err(Errno::EXIST.into()),
+        self.shelf.place(self.root, ("", name), |path| {
+            match self.root.look(path, &self.writers)?.0 {
+                Found::Nothing => self.put(path, item, ModeChange::Set(entry.mode), None),
+                Found::Present(here) if Some(&here.content) == entry.content.as_ref() => Ok(()),
+                _ => Err(Errno::EXIST.into()),
+            }
         })
     }
 
     /// Makes a hard link, which needs no room and leaves the path in place until it is replaced.
     fn keep_older_aside(&mut self, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let (folder, name) = split(path);
-        let Some(folder) = self.unless_obstructed(path, self.root.enter(folder))? else { return Ok(None) };
+        let Some(folder) = self.unless_obstructed(path, self.root.enter(folder))? else {
+            return Ok(None);
+        };
         let inode = self.judged.get(path).map(Metadata::ino);
 
         let mut is_linked = true;
@@ -223,7 +240,9 @@ impl<R: Read + Seek> Destination for DiskFolder<'_, R> {
             match fs::linkat(&folder, name, &shelf, name, AtFlags::empty()) {
                 Err(Errno::EXIST)
                     if Some(open_in(&shelf, name, OFlags::PATH)?.metadata()?.ino()) == inode => {}
-                Err(error @ (Errno::EXIST | Errno::NOSPC | Errno::DQUOT)) => return Err(error.into()),
+                Err(error @ (Errno::EXIST | Errno::NOSPC | Errno::DQUOT)) => {
+                    return Err(error.into());
+                }
                 linked => is_linked = linked.is_ok(),
             }
             Ok(())

@@ -1,7 +1,8 @@
-//! Puts a finished temporary file (a draft) in place, without losing a version that the user saves at the same moment.
+//! Puts a finished temporary file (a draft) in place, without losing a version that the user saves
+//! at the same moment.
 //!
-//! The old version is first renamed to the draft's name, and deleted only if it has not changed since it was judged. Otherwise it is
-//! renamed back, and the method fails with `EEXIST`.
+//! The old version is first renamed to the draft's name, and deleted only if it has not changed
+//! since it was judged. Otherwise it is renamed back, and the method fails with `EEXIST`.
 
 use super::root::{PLAIN, open_in};
 use crate::folders::index::modified_ns;
@@ -46,16 +47,18 @@ impl<'a> Draft<'a> {
 
     /// Puts the draft in the place of `old`, or at a free path.
     pub fn publish(&self, old: Option<&Metadata>) -> io::Result<()> {
-        let Some(old) = old else { return self.rename_to_free_name().inspect_err(|_| self.discard()) };
+        let Some(old) = old else {
+            return self.rename_to_free_name().inspect_err(|_| self.discard());
+        };
         let replaced = match self.rename(RenameFlags::EXCHANGE) {
             Ok(()) if !self.holds(old) => {
                 self.rename(RenameFlags::EXCHANGE)?;
                 Err(Errno::EXIST.into())
             }
             // NFS does not support rename flags.
-            Err(Errno::INVAL) => {
-                Draft::new(self.folder, self.name).remove(old).and_then(|()| self.rename_to_free_name())
-            }
+            Err(Errno::INVAL) => Draft::new(self.folder, self.name)
+                .remove(old)
+                .and_then(|()| self.rename_to_free_name()),
             exchanged => exchanged.map_err(io::Error::from),
         };
         self.discard();
@@ -91,8 +94,8 @@ impl<'a> Draft<'a> {
     }
 
     fn holds(&self, old: &Metadata) -> bool {
-        let now =
-            open_in(self.folder, self.temporary.as_bytes(), OFlags::PATH).and_then(|file| file.metadata());
+        let now = open_in(self.folder, self.temporary.as_bytes(), OFlags::PATH)
+            .and_then(|file| file.metadata());
         now.is_ok_and(|now| is_unchanged(&now, old))
     }
 }

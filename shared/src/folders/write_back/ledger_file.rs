@@ -1,7 +1,8 @@
-//! Keeps a folder's [`Ledger`] in `~/.local/state/lote/delivered/`, where the worker's process and the user's commands share it.
+//! Keeps a folder's [`Ledger`] in `~/.local/state/lote/delivered/`, where the worker's process and
+//! the user's commands share it.
 //!
-//! The file is a log of changed records, and is rewritten when most of it is outdated. It is not synced: a lost record makes a task's file
-//! count as the user's own, so both versions are kept.
+//! The file is a log of changed records, and is rewritten when most of it is outdated. It is not
+//! synced: a lost record makes a task's file count as the user's own, so both versions are kept.
 
 use super::draft::is_unchanged;
 use crate::folders::ledger::{DeliveryRecord, Ledger};
@@ -49,8 +50,12 @@ impl LedgerCache {
         let all = home.join(FOLDER);
         DirBuilder::new().recursive(true).mode(0o700).create(&all)?;
         let name = blake3::hash(folder.canonicalize()?.as_os_str().as_bytes()).to_hex();
-        let file =
-            File::options().read(true).append(true).create(true).mode(0o600).open(all.join(name.as_str()))?;
+        let file = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(all.join(name.as_str()))?;
         file.lock()?;
 
         let now = file.metadata()?;

@@ -1,4 +1,5 @@
-//! Tells the user of a Slurm job about conflicts in the job's error file, and finds the sent files that the user has changed meanwhile.
+//! Tells the user of a Slurm job about conflicts in the job's error file, and finds the sent files
+//! that the user has changed meanwhile.
 
 use super::disk::growing_version;
 use super::root::Root;
@@ -11,15 +12,15 @@ use crate::protocol::delivery::Delivery;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
-/// Lists the files of the snapshot that now have a content which Lote did not write. A product of their older content has a newer time
-/// than they have, so `make` would take it for current.
+/// Lists the files of the snapshot that now have a content which Lote did not write. A product of
+/// their older content has a newer time than they have, so `make` would take it for current.
 pub fn edited_files(root: &Root, snapshot: &Index, ledger: &Ledger) -> Vec<Vec<u8>> {
     let writers = Writers::default();
     let may_differ = |sent: &&Entry| {
         matches!(sent.content, Some(Content::File { .. }))
-            && root
-                .glance(&sent.path)
-                .is_ok_and(|now| (now.len(), modified_ns(&now)) != (sent.length(), sent.modified_ns))
+            && root.glance(&sent.path).is_ok_and(|now| {
+                (now.len(), modified_ns(&now)) != (sent.length(), sent.modified_ns)
+            })
     };
     let is_edited = |sent: &&Entry| {
         let Ok((Found::Present(here), _)) = root.look(&sent.path, &writers) else { return false };
@@ -28,10 +29,17 @@ pub fn edited_files(root: &Root, snapshot: &Index, ledger: &Ledger) -> Vec<Vec<u
             && Some(&here.content) != sent.content.as_ref()
             && !ledger.get(&sent.path).is_some_and(|record| record.describes(&here))
     };
-    snapshot.entries.iter().filter(may_differ).filter(is_edited).map(|sent| sent.path.clone()).collect()
+    snapshot
+        .entries
+        .iter()
+        .filter(may_differ)
+        .filter(is_edited)
+        .map(|sent| sent.path.clone())
+        .collect()
 }
 
-/// The line for the error file. `shelf` is a folder with versions of this task, which may be from an earlier attempt.
+/// The line for the error file. `shelf` is a folder with versions of this task, which may be from
+/// an earlier attempt.
 pub fn line(report: &Delivery, shelf: Option<String>) -> Option<String> {
     let text = if report.has_conflict() {
         report.differences().join(". ")

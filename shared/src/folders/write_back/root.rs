@@ -1,4 +1,5 @@
-//! The user's folder as a descriptor: opens paths below it without following links, and remembers what has yet to be synced.
+//! The user's folder as a descriptor: opens paths below it without following links, and remembers
+//! what has yet to be synced.
 
 use crate::folders::index::{Content, as_path, modified_ns, split};
 use crate::folders::rule::{Access, Found, Present};
@@ -27,14 +28,19 @@ pub struct Root {
 
 pub fn identity_of(folder: &Metadata) -> FolderIdentity {
     let age = folder.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
-    FolderIdentity { inode: folder.ino(), created_us: age.and_then(|age| age.as_micros().try_into().ok()) }
+    FolderIdentity {
+        inode: folder.ino(),
+        created_us: age.and_then(|age| age.as_micros().try_into().ok()),
+    }
 }
 
 /// Whether an error comes from the state of a path, which waiting does not mend.
 pub fn is_obstruction(error: &io::Error) -> bool {
-    let of_kind = [Errno::NOENT, Errno::NOTDIR, Errno::ISDIR, Errno::LOOP, Errno::EXIST, Errno::NOTEMPTY];
+    let of_kind =
+        [Errno::NOENT, Errno::NOTDIR, Errno::ISDIR, Errno::LOOP, Errno::EXIST, Errno::NOTEMPTY];
     let of_rights = [Errno::ACCESS, Errno::PERM, Errno::BUSY, Errno::TXTBSY, Errno::XDEV];
-    Errno::from_io_error(error).is_some_and(|errno| of_kind.contains(&errno) || of_rights.contains(&errno))
+    Errno::from_io_error(error)
+        .is_some_and(|errno| of_kind.contains(&errno) || of_rights.contains(&errno))
 }
 
 pub fn open_in(folder: &File, name: &[u8], flags: OFlags) -> io::Result<File> {
@@ -77,14 +83,16 @@ impl Root {
         open_in(&self.enter(folder)?, if name.is_empty() { b"." } else { name }, flags)
     }
 
-    /// Opens a file for appending. Refuses a file with several hard links, because another link may be outside the folder.
+    /// Opens a file for appending. Refuses a file with several hard links, because another link may
+    /// be outside the folder.
     pub fn open_to_append(&self, path: &[u8]) -> io::Result<File> {
         let file = self.open_file(path, OFlags::RDWR | OFlags::APPEND)?;
         let found = file.metadata()?;
         if found.is_file() && found.nlink() == 1 { Ok(file) } else { Err(Errno::PERM.into()) }
     }
 
-    /// Reads a path's metadata with one system call. It may follow links, so nothing may be changed on its word.
+    /// Reads a path's metadata with one system call. It may follow links, so nothing may be changed
+    /// on its word.
     pub fn glance(&self, path: &[u8]) -> io::Result<Metadata> {
         self.path.join(as_path(path)).symlink_metadata()
     }
@@ -145,7 +153,8 @@ impl Root {
 
         for path in unsynced.iter().rev() {
             // A link cannot be opened, and some file systems cannot sync a folder.
-            if let Err(error) = self.open_file(path, OFlags::RDONLY).and_then(|file| file.sync_all())
+            if let Err(error) =
+                self.open_file(path, OFlags::RDONLY).and_then(|file| file.sync_all())
                 && !is_obstruction(&error)
                 && error.kind() != io::ErrorKind::InvalidInput
             {

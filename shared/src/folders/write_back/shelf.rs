@@ -1,4 +1,5 @@
-//! The places for one task's versions that are kept aside: `lote-conflicts/JOB/TASK/`, which only the job's owner can enter.
+//! The places for one task's versions that are kept aside: `lote-conflicts/JOB/TASK/`, which only
+//! the job's owner can enter.
 
 use super::access::{change_mode, follows_default_acl};
 use super::draft::Draft;
@@ -13,7 +14,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 
-/// The maximum number of folders per task. Each run that wrote a different version needs its own folder.
+/// The maximum number of folders per task. Each run that wrote a different version needs its own
+/// folder.
 const FOLDERS_MAX: u32 = 10_000;
 /// The end of the name of a folder with versions that the task displaced.
 pub const OLDER: &str = ".older";
@@ -37,7 +39,8 @@ fn open_or_create(parent: &File, name: &[u8], mode: u32) -> io::Result<(File, bo
     Ok((open_in(parent, name, OFlags::DIRECTORY)?, is_new))
 }
 
-/// Whether a folder has the same owner as the user's new files. Some mounts show another owner than the user for those.
+/// Whether a folder has the same owner as the user's new files. Some mounts show another owner than
+/// the user for those.
 fn is_as_new_files(folder: &File) -> io::Result<bool> {
     let draft = Draft::new(folder, b"");
     let new = draft.make_file(0o600)?.metadata();
@@ -50,7 +53,8 @@ impl Shelf {
         Shelf { job: job.to_string(), task: task.to_string() }
     }
 
-    /// Offers `put` one path for `name` after another, until `put` meets no obstruction. Returns that path.
+    /// Offers `put` one path for `name` after another, until `put` meets no obstruction. Returns
+    /// that path.
     pub fn place(
         &self,
         root: &Root,
@@ -79,7 +83,10 @@ impl Shelf {
                 Err(error) => return Err(root.failed_at(&path, &error)),
             }
         }
-        Err(io::Error::other(format!("{top}/{} has no free place; move that folder away", self.job)))
+        Err(io::Error::other(format!(
+            "{top}/{} has no free place; move that folder away",
+            self.job
+        )))
     }
 
     fn open_job_folder(&self, root: &Root, top: &str) -> io::Result<File> {
@@ -101,8 +108,9 @@ impl Shelf {
 
     /// A folder in which a delivery has already kept versions of this task.
     pub fn existing(&self, root: &Root) -> Option<String> {
-        let candidates = top_folders()
-            .map(|top| ["", OLDER].map(|suffix| format!("{top}/{}/{}{suffix}", self.job, self.task)));
+        let candidates = top_folders().map(|top| {
+            ["", OLDER].map(|suffix| format!("{top}/{}/{}{suffix}", self.job, self.task))
+        });
         candidates.into_iter().flatten().find(|path| root.enter(path.as_bytes()).is_ok())
     }
 }

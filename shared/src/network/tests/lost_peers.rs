@@ -11,8 +11,11 @@ struct Elsewhere {
 impl Elsewhere {
     fn start(config: Config) -> Self {
         std::thread::spawn(|| {
-            let runtime =
-                tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()
+                .unwrap();
             let network = runtime.block_on(Network::start(config)).unwrap();
             Self { network, runtime: Some(runtime) }
         })
@@ -63,12 +66,14 @@ async fn a_dead_peer_is_noticed_and_found_again() {
     assert_eq!(within("event", events.recv()).await.unwrap(), ConnectionEvent::Disconnected(peer));
     assert!(within("cut", stream.receive::<Message>()).await.is_err());
     within("closed listener", refused(&address)).await;
-    let error = within("refusal", worker.open(peer, Protocol::Session)).await.map(drop).unwrap_err();
+    let error =
+        within("refusal", worker.open(peer, Protocol::Session)).await.map(drop).unwrap_err();
     assert!(matches!(error, OpenError::Unreachable { .. }), "{error}");
     assert!(error.to_string().contains("refused"), "the system's reason is lost: {error}");
     assert!(error.is_retryable());
 
-    // Restart the peer with the same identity and address. The next `open` reconnects automatically.
+    // Restart the peer with the same identity and address. The next `open` reconnects
+    // automatically.
     let coordinator = Elsewhere::start(Config::new(identity, vec![address]));
     introduce(&[(&worker, Role::Worker), (&coordinator.network, Role::Coordinator)]);
     coordinator.echo(Protocol::Session);
@@ -85,20 +90,21 @@ pub(super) fn socket(address: &Multiaddr) -> (std::net::Ipv4Addr, u16) {
     }
 }
 
-/// Waits until the address refuses connections. A runtime that shuts down in the background closes its listener late, and until then
-/// connections are accepted and reset.
+/// Waits until the address refuses connections. A runtime that shuts down in the background closes
+/// its listener late, and until then connections are accepted and reset.
 async fn refused(address: &Multiaddr) {
     while tokio::net::TcpStream::connect(socket(address)).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Forwards connections to `target` until it is told to freeze: then both sides' sockets stay open and nothing moves
-/// any more, as after a power loss.
+/// Forwards connections to `target` until it is told to freeze: then both sides' sockets stay open
+/// and nothing moves any more, as after a power loss.
 async fn freezable_link(target: &Multiaddr) -> (Multiaddr, CancellationToken) {
     let target = socket(target);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("/ip4/127.0.0.1/tcp/{}", listener.local_addr().unwrap().port()).parse().unwrap();
+    let address =
+        format!("/ip4/127.0.0.1/tcp/{}", listener.local_addr().unwrap().port()).parse().unwrap();
     let freeze = CancellationToken::new();
     let frozen = freeze.clone();
     tokio::spawn(async move {
@@ -135,10 +141,14 @@ async fn a_silent_peer_is_given_up_even_if_nothing_can_be_written_to_it() {
     let mut stream = within("open", worker.open(coordinator.peer(), Protocol::Data)).await.unwrap();
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     tokio::spawn(async move { tokio::io::copy(&mut theirs, &mut tokio::io::sink()).await });
-    assert_eq!(within("event", events.recv()).await.unwrap(), ConnectionEvent::Connected(coordinator.peer()));
+    assert_eq!(
+        within("event", events.recv()).await.unwrap(),
+        ConnectionEvent::Connected(coordinator.peer())
+    );
     assert_eq!(worker.connected(), [coordinator.peer()].into());
 
-    // Keep writing after the link freezes, so that the socket buffers fill up and the connection cannot close cleanly.
+    // Keep writing after the link freezes, so that the socket buffers fill up and the connection
+    // cannot close cleanly.
     let writing = tokio::spawn(async move {
         let block = vec![0; 64 * 1024];
         loop {

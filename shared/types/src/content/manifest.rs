@@ -11,7 +11,8 @@ pub const DEPTH_MAX: u8 = 3;
 pub struct Manifest {
     /// The file's length in bytes.
     pub length: u64,
-    /// Plain BLAKE3 of the file, except for [`Tree::Composed`], where it names the top node of the list.
+    /// Plain BLAKE3 of the file, except for [`Tree::Composed`], where it names the top node of the
+    /// list.
     pub root: ChunkId,
     pub tree: Tree,
 }
@@ -23,7 +24,8 @@ pub enum Tree {
     Chunk,
     /// Chunks of 1 MiB, the last one shorter; `top` names the top node of their list.
     List { top: ChunkId, depth: u8 },
-    /// Chunks of any length that belong to several files, one after the other (`docs/development/decisions/0003-blob-extents.md`).
+    /// Chunks of any length that belong to several files, one after the other
+    /// (`docs/development/decisions/0003-blob-extents.md`).
     Composed { depth: u8 },
 }
 
@@ -50,11 +52,16 @@ impl Manifest {
         }
     }
 
-    /// Checks the manifest's consistency without reading chunks. Use it for manifests received over the network.
+    /// Checks the manifest's consistency without reading chunks. Use it for manifests received over
+    /// the network.
     pub fn is_plausible(&self) -> bool {
         match self.tree {
-            Tree::Chunk => self.length <= CHUNK as u64 && (self.length > 0 || *self == Manifest::empty()),
-            Tree::List { depth, .. } => self.length > CHUNK as u64 && (1..=DEPTH_MAX).contains(&depth),
+            Tree::Chunk => {
+                self.length <= CHUNK as u64 && (self.length > 0 || *self == Manifest::empty())
+            }
+            Tree::List { depth, .. } => {
+                self.length > CHUNK as u64 && (1..=DEPTH_MAX).contains(&depth)
+            }
             Tree::Composed { depth } => self.length > 0 && (1..=DEPTH_MAX).contains(&depth),
         }
     }

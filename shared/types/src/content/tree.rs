@@ -1,8 +1,10 @@
-//! Computes and combines the hashes of units (64 KiB) and chunks (1 MiB), which are subtrees of BLAKE3's hash tree. Does no I/O.
+//! Computes and combines the hashes of units (64 KiB) and chunks (1 MiB), which are subtrees of
+//! BLAKE3's hash tree. Does no I/O.
 //!
-//! BLAKE3 hashes a file as a binary tree whose left side is always a full power of two. Both sizes are powers of two, so every unit and
-//! every chunk is one subtree, and the hash of a larger part is computed (folded) from the hashes of its parts. BLAKE3 flags the topmost
-//! node as the root, so a chunk that is a whole file hashes differently from the same bytes inside a longer file.
+//! BLAKE3 hashes a file as a binary tree whose left side is always a full power of two. Both sizes
+//! are powers of two, so every unit and every chunk is one subtree, and the hash of a larger part
+//! is computed (folded) from the hashes of its parts. BLAKE3 flags the topmost node as the root, so
+//! a chunk that is a whole file hashes differently from the same bytes inside a longer file.
 
 use blake3::hazmat::{HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use serde::{Deserialize, Serialize};
@@ -74,12 +76,15 @@ pub fn unit_value(unit: &[u8], position: Position, index: usize, only: bool) -> 
     let start = (index * UNIT) as u64;
     let offset = match position {
         // A file's only unit is the root of the tree. The same holds for an empty file.
-        Position::Whole if only || unit.is_empty() => return ChunkId(*blake3::hash(unit).as_bytes()),
+        Position::Whole if only || unit.is_empty() => {
+            return ChunkId(*blake3::hash(unit).as_bytes());
+        }
         Position::Whole => start,
         Position::Part { offset } => offset + start,
     };
     if unit.is_empty() {
-        // A part of a file is never empty. Return a hash that matches nothing, instead of panicking.
+        // A part of a file is never empty. Return a hash that matches nothing, instead of
+        // panicking.
         return ChunkId([0; 32]);
     }
     let mut hasher = blake3::Hasher::new();
@@ -114,8 +119,8 @@ pub fn chunk_id(chunk: &[u8], position: Position) -> ChunkId {
     fold_units(&values, position).unwrap_or(ChunkId([0; 32]))
 }
 
-/// Combines the hashes of adjacent subtrees, given from left to right, in O(log n) memory. All but the last must have the same power-of-two
-/// size.
+/// Combines the hashes of adjacent subtrees, given from left to right, in O(log n) memory. All but
+/// the last must have the same power-of-two size.
 #[derive(Debug, Default, Clone)]
 pub struct Folder {
     /// Hashes of finished subtrees, largest first.
@@ -142,7 +147,8 @@ impl Folder {
         }));
     }
 
-    /// The hash of all pushed subtrees as a whole file. If only one was pushed, it must already be a root hash.
+    /// The hash of all pushed subtrees as a whole file. If only one was pushed, it must already be
+    /// a root hash.
     pub fn root(mut self) -> Option<ChunkId> {
         while self.stack.len() > 1 {
             self.merge(self.stack.len() == 2);

@@ -11,7 +11,8 @@ pub const APPLICATIONS: &str = "lote-applications";
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackageReference {
     pub application: ApplicationId,
-    /// The package's version; `None` means the application's default version at the time when the package is installed on a node.
+    /// The package's version; `None` means the application's default version at the time when the
+    /// package is installed on a node.
     pub version: Option<PackageVersion>,
 }
 
@@ -25,13 +26,15 @@ impl fmt::Display for PackageReference {
 }
 
 impl PackageReference {
-    /// The names of the environment variable with the package's path: with the ids as written, and in lower case if that differs.
+    /// The names of the environment variable with the package's path: with the ids as written, and
+    /// in lower case if that differs.
     pub fn variables(&self) -> Vec<String> {
         let ids = match &self.version {
             Some(version) => format!("{}_{version}", self.application),
             None => self.application.to_string(),
         };
-        let name = |ids: &str| format!("AZ_BATCH_APP_PACKAGE_{}", ids.replace(['.', '-', '#'], "_"));
+        let name =
+            |ids: &str| format!("AZ_BATCH_APP_PACKAGE_{}", ids.replace(['.', '-', '#'], "_"));
         let mut names = vec![name(&ids)];
         let lower = name(&ids.to_ascii_lowercase());
         if lower != names[0] {
@@ -64,7 +67,10 @@ mod tests {
 
     #[test]
     fn variables_are_named_as_the_service_does() {
-        assert_eq!(reference("blender", Some("2.7")).variables(), ["AZ_BATCH_APP_PACKAGE_blender_2_7"]);
+        assert_eq!(
+            reference("blender", Some("2.7")).variables(),
+            ["AZ_BATCH_APP_PACKAGE_blender_2_7"]
+        );
         assert_eq!(reference("blender", None).variables(), ["AZ_BATCH_APP_PACKAGE_blender"]);
         let both = reference("Agent-linux-x64", Some("1.1.46.0")).variables();
         let expected = [

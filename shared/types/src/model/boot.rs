@@ -3,12 +3,14 @@
 use super::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The first version of the hosts' protocol whose workers report their machine's boot, and can reboot it.
+/// The first version of the hosts' protocol whose workers report their machine's boot, and can
+/// reboot it.
 pub const REBOOT_PROTOCOL: u32 = 12;
 /// How long a machine may take to return before its reboot counts as a problem.
 pub const REBOOT_WITHIN_MS: u64 = 15 * 60_000;
 
-/// Identifies one run of a machine's kernel. A [`super::BootId`] also changes when only the keeper starts again.
+/// Identifies one run of a machine's kernel. A [`super::BootId`] also changes when only the keeper
+/// starts again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelBootId(pub [u8; 16]);
 
@@ -21,7 +23,8 @@ pub struct MachineBoot {
     pub has_reboot_command: bool,
 }
 
-/// Tells a worker to run its reboot command. The leader repeats the order, and the worker obeys it at most once.
+/// Tells a worker to run its reboot command. The leader repeats the order, and the worker obeys it
+/// at most once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebootOrder {
     /// The boot to end, so that a late copy of the order cannot end the next one.

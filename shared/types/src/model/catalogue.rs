@@ -1,7 +1,9 @@
-//! The size catalogue: the cores and memory that a node of a vmSize takes from its host (`pools-and-nodes.md` §1).
+//! The size catalogue: the cores and memory that a node of a vmSize takes from its host
+//! (`pools-and-nodes.md` §1).
 //!
-//! Every name is a valid size. Names are case-insensitive, and an unlisted name gets the entry `*`. The common cloud sizes are listed with
-//! their real cores and memory, because programs written for the cloud use them. A name may also state the cores: `3cores`.
+//! Every name is a valid size. Names are case-insensitive, and an unlisted name gets the entry `*`.
+//! The common cloud sizes are listed with their real cores and memory, because programs written for
+//! the cloud use them. A name may also state the cores: `3cores`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,7 +19,8 @@ pub struct Size {
 pub const ANY: &str = "*";
 const DEFAULT: Size = Size { cores: 1, memory_mib: 1_024 };
 
-/// The built-in sizes as (name, cores, memory in MiB). Do not change the cores: the state machine computes each user's usage from them.
+/// The built-in sizes as (name, cores, memory in MiB). Do not change the cores: the state machine
+/// computes each user's usage from them.
 const COMMON: [(&str, u32, u64); 30] = [
     ("standard_a1_v2", 1, 2_048),
     ("standard_a2_v2", 2, 4_096),
@@ -66,7 +69,8 @@ impl Default for Catalogue {
     }
 }
 
-/// Returns the size name for this number of cores. Such a size has the memory of the fallback entry `*`.
+/// Returns the size name for this number of cores. Such a size has the memory of the fallback entry
+/// `*`.
 pub fn of_cores(cores: u32) -> String {
     format!("{cores}cores")
 }

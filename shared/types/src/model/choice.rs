@@ -21,18 +21,21 @@ impl HostCapacity {
     /// The labels that an operator has set with `--label`, such as `fast` or `gpu=a100`.
     pub fn said(&self) -> impl Iterator<Item = String> + use<'_> {
         let said = self.labels.iter().filter(|(name, _)| !name.starts_with(OWN));
-        said.map(|(name, value)| if value.is_empty() { name.clone() } else { format!("{name}={value}") })
+        said.map(
+            |(name, value)| if value.is_empty() { name.clone() } else { format!("{name}={value}") },
+        )
     }
 
     /// Adds an operator's label.
     pub fn say(&mut self, text: &str) -> Result<(), String> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        let is_word =
-            |text: &str| text.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
+        let is_word = |text: &str| {
+            text.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter))
+        };
         if name.is_empty() || name.starts_with(OWN) || !is_word(name) || !is_word(value) {
             return Err(format!(
-                "`{text}` is no label; write NAME or NAME=VALUE with letters, digits, `-`, `_` and `.`, and not with `{OWN}` at the \
-                 beginning"
+                "`{text}` is no label; write NAME or NAME=VALUE with letters, digits, `-`, `_` \
+                 and `.`, and not with `{OWN}` at the beginning"
             ));
         }
         self.labels.push((name.to_owned(), value.to_owned()));
@@ -56,7 +59,8 @@ mod tests {
 
     #[test]
     fn hosts_are_chosen_by_name_and_by_label() {
-        let mut capacity = HostCapacity { cores: 1, memory_mib: 1, disk_mib: 1, labels: Vec::new() };
+        let mut capacity =
+            HostCapacity { cores: 1, memory_mib: 1, disk_mib: 1, labels: Vec::new() };
         capacity.labels.push(("lote.users".to_owned(), "own".to_owned()));
         for label in ["fast", "gpu=a100"] {
             capacity.say(label).unwrap();
@@ -76,7 +80,8 @@ mod tests {
             ("", "", "gpu", false),
             ("", "", "lote.users=own", false),
         ] {
-            let choice = HostChoice { names: list(names), except: list(except), labels: list(labels) };
+            let choice =
+                HostChoice { names: list(names), except: list(except), labels: list(labels) };
             assert_eq!(choice.admits("n1", &capacity), expected, "{choice:?}");
         }
     }

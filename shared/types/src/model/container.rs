@@ -17,9 +17,11 @@ pub struct ContainerSettings {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Container {
     pub settings: ContainerSettings,
-    /// Registries from which images may be pulled; of two entries for one server, the later entry wins.
+    /// Registries from which images may be pulled; of two entries for one server, the later entry
+    /// wins.
     pub registries: Vec<Registry>,
-    /// The node directories that are mounted into the container. `None` mounts the node's whole root directory.
+    /// The node directories that are mounted into the container. `None` mounts the node's whole
+    /// root directory.
     pub mounts: Option<Vec<Mount>>,
 }
 
@@ -103,6 +105,7 @@ impl MountSource {
     }
 }
 
-/// Name of the host label that reports the host's container runtime. Its value is [`NO_RUNTIME`] if the host has none.
+/// Name of the host label that reports the host's container runtime. Its value is [`NO_RUNTIME`] if
+/// the host has none.
 pub const CONTAINERS_LABEL: &str = "lote.containers";
 pub const NO_RUNTIME: &str = "none";

@@ -1,4 +1,5 @@
-//! Task dependencies, and the exit conditions that decide how a task's end affects its dependents and its job (`jobs-and-tasks.md` §6).
+//! Task dependencies, and the exit conditions that decide how a task's end affects its dependents
+//! and its job (`jobs-and-tasks.md` §6).
 
 use super::ids::TaskId;
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,8 @@ impl DependsOn {
     /// Whether a task of this id would wait for itself.
     pub fn names(&self, id: &TaskId) -> bool {
         let number = id.number();
-        let in_range = |range: &TaskIdRange| number.is_some_and(|n| range.start <= n && n <= range.end);
+        let in_range =
+            |range: &TaskIdRange| number.is_some_and(|n| range.start <= n && n <= range.end);
         self.ids.contains(id) || self.ranges.iter().any(in_range)
     }
 }
@@ -67,7 +69,8 @@ impl ExitJobAction {
     }
 }
 
-/// The actions to take when a task ends. An absent field gets the default of §6.2 for that kind of end.
+/// The actions to take when a task ends. An absent field gets the default of §6.2 for that kind of
+/// end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ExitOptions {
     pub job: Option<ExitJobAction>,
@@ -102,7 +105,8 @@ impl ExitConditions {
     }
 }
 
-/// A task's stored dependencies and exit conditions. The state machine acts on them, and the API returns them.
+/// A task's stored dependencies and exit conditions. The state machine acts on them, and the API
+/// returns them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TaskTies {
     pub depends_on: DependsOn,

@@ -1,7 +1,8 @@
 //! Lengths of time as the API writes them: ISO 8601 with a tick of 100 ns.
 //!
 //! Our own type because none of the time crates takes the API's "no limit" value
-//! (`P10675199DT2H48M5.4775807S`, the largest number of ticks); see `docs/development/dependencies.md`.
+//! (`P10675199DT2H48M5.4775807S`, the largest number of ticks); see
+//! `docs/development/dependencies.md`.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -13,7 +14,9 @@ const TICKS_PER_DAY: i64 = 86_400 * TICKS_PER_SECOND;
 const UNLIMITED_DAYS: f64 = 10_675_199.0;
 
 /// A signed length of time in ticks of 100 ns.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Span(pub i64);
 
 impl Span {
@@ -33,7 +36,8 @@ impl Span {
         self == Span::UNLIMITED
     }
 
-    /// Converts the span to milliseconds, rounding up. Returns `None` for an unlimited span, and 0 for a negative span.
+    /// Converts the span to milliseconds, rounding up. Returns `None` for an unlimited span, and 0
+    /// for a negative span.
     pub fn as_limit_ms(self) -> Option<u64> {
         if self.is_unlimited() {
             return None;
@@ -42,8 +46,8 @@ impl Span {
         u64::try_from(ms).ok()
     }
 
-    /// Reads an ISO 8601 duration. As for .NET, a year has 365 days and a month 30. Anything of 10 675 199 days or more is no
-    /// limit.
+    /// Reads an ISO 8601 duration. As for .NET, a year has 365 days and a month 30. Anything of 10
+    /// 675 199 days or more is no limit.
     pub fn parse(text: &str) -> Option<Span> {
         let text = text.trim();
         let (negative, text) = match text.strip_prefix('-') {
@@ -60,7 +64,10 @@ impl Span {
         }
         let mut seconds = 0.0_f64;
         let mut ticks = 0_i64;
-        let units = components(date, &[('Y', 31_536_000), ('M', 2_592_000), ('W', 604_800), ('D', 86_400)])?;
+        let units = components(
+            date,
+            &[('Y', 31_536_000), ('M', 2_592_000), ('W', 604_800), ('D', 86_400)],
+        )?;
         let clock = components(time.unwrap_or(""), &[('H', 3_600), ('M', 60), ('S', 1)])?;
         for (number, unit_seconds) in units.into_iter().chain(clock) {
             let (whole, fraction) = number.split_once(['.', ',']).unwrap_or((&number, ""));
@@ -85,7 +92,8 @@ impl Span {
     }
 }
 
-/// Splits a text such as `1H30M` into pairs of a number and its unit in seconds. Each unit may occur once, in the order of `units`.
+/// Splits a text such as `1H30M` into pairs of a number and its unit in seconds. Each unit may
+/// occur once, in the order of `units`.
 fn components(text: &str, units: &[(char, i64)]) -> Option<Vec<(String, i64)>> {
     let mut found = Vec::new();
     let mut units = units.iter();
@@ -183,7 +191,9 @@ mod tests {
 
     #[test]
     fn refuses_what_has_no_form() {
-        for text in ["", "P", "PT", "20M", "P1M1Y", "PT1M1H", "PT.5S", "PTS", "PT1", "P-1D", "PT1.x5S"] {
+        for text in
+            ["", "P", "PT", "20M", "P1M1Y", "PT1M1H", "PT.5S", "PTS", "PT1", "P-1D", "PT1.x5S"]
+        {
             assert_eq!(Span::parse(text), None, "{text}");
         }
     }

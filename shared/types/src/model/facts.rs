@@ -4,8 +4,9 @@ use super::others::Others;
 use super::usage::Usage;
 use serde::{Deserialize, Serialize};
 
-/// Details that a host reports about an attempt, such as peak memory. They are for information only: the state machine's decisions do not
-/// depend on them, and a host does not resend them. A field that is `None` leaves the stored value unchanged.
+/// Details that a host reports about an attempt, such as peak memory. They are for information
+/// only: the state machine's decisions do not depend on them, and a host does not resend them. A
+/// field that is `None` leaves the stored value unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptFacts {
     pub usage: Option<Usage>,
@@ -15,7 +16,8 @@ pub struct AttemptFacts {
     pub container: Option<String>,
     /// The line of stderr that explains why the attempt failed.
     pub failure_line: Option<String>,
-    /// Further details as JSON properties, which replace those reported earlier. A new kind of detail thus needs no new message or command.
+    /// Further details as JSON properties, which replace those reported earlier. A new kind of
+    /// detail thus needs no new message or command.
     pub others: Option<Others>,
 }
 

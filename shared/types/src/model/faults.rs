@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The first version of the hosts' protocol whose workers let tasks outlive a lease, and say why they ended an attempt.
+/// The first version of the hosts' protocol whose workers let tasks outlive a lease, and say why
+/// they ended an attempt.
 pub const FAULTS_PROTOCOL: u32 = 11;
-/// The first version whose workers confirm that a subtask lived until it was asked to end, and replace an old keeper.
+/// The first version whose workers confirm that a subtask lived until it was asked to end, and
+/// replace an old keeper.
 pub const SHUTDOWN_PROTOCOL: u32 = 12;
 /// The first version of the hosts' protocol with [`HookReport`].
 pub const HOOKS_PROTOCOL: u32 = 12;
@@ -40,7 +42,8 @@ impl FromStr for IfCutOff {
     }
 }
 
-/// A job's rules for machine failures, where they differ from Azure Batch. Since cluster version 11.
+/// A job's rules for machine failures, where they differ from Azure Batch. Since cluster
+/// version 11.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FaultRules {
@@ -56,7 +59,8 @@ pub struct FaultRules {
 }
 
 impl FaultRules {
-    /// Whether the job came through Lote's own interface or Slurm's commands. Only those set `tries_other_hosts`.
+    /// Whether the job came through Lote's own interface or Slurm's commands. Only those set
+    /// `tries_other_hosts`.
     pub fn is_native(self) -> bool {
         self.tries_other_hosts
     }
@@ -116,7 +120,8 @@ impl fmt::Display for RestartCause {
     }
 }
 
-/// A result of an operator's hook that can drain a machine for a while. Variants are encoded by position.
+/// A result of an operator's hook that can drain a machine for a while. Variants are encoded by
+/// position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookReport {
     /// The health check has passed often enough in a row to end its drain.
@@ -135,7 +140,9 @@ impl HookReport {
     pub fn failure(&self) -> Option<&str> {
         match self {
             HookReport::Healthy => None,
-            HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } => Some(reason),
+            HookReport::Unhealthy { reason } | HookReport::PrologFailed { reason, .. } => {
+                Some(reason)
+            }
         }
     }
 }
@@ -158,10 +165,12 @@ pub struct Assignment {
     pub cause: Option<RestartCause>,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: VisibleGpus,
-    /// Whether the task is forbidden to run in a container. Set for a person's job in a pool that is not configured for containers.
+    /// Whether the task is forbidden to run in a container. Set for a person's job in a pool that
+    /// is not configured for containers.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_containers: bool,
-    /// Whether the task gets its own `/tmp` and `/dev/shm`; see [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
+    /// Whether the task gets its own `/tmp` and `/dev/shm`; see
+    /// [`PoolRules::private_tmp`](super::PoolRules::private_tmp).
     #[serde(skip_serializing_if = "is_default")]
     pub private_tmp: bool,
     /// Whether `sbatch`, `srun` or `salloc` submitted the job.
@@ -172,10 +181,12 @@ pub struct Assignment {
     /// See [`FaultRules::runs_once`].
     #[serde(skip_serializing_if = "is_default")]
     pub runs_once: bool,
-    /// The folder that a further machine of a multi-node task must be able to enter before the task starts.
+    /// The folder that a further machine of a multi-node task must be able to enter before the task
+    /// starts.
     #[serde(skip_serializing_if = "is_default")]
     pub needed_folder: Option<String>,
-    /// The pool's rule of that name. If it is set, the worker reports when the task leaves its GPUs idle.
+    /// The pool's rule of that name. If it is set, the worker reports when the task leaves its GPUs
+    /// idle.
     #[serde(skip_serializing_if = "is_default")]
     pub reclaim_idle_s: Option<u32>,
 }
@@ -193,7 +204,8 @@ pub enum VisibleGpus {
     Nothing,
 }
 
-/// The task's process exited before it executed the program, because it could not access a file or folder.
+/// The task's process exited before it executed the program, because it could not access a file or
+/// folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetupFailure {
     pub exit_code: i32,

@@ -4,7 +4,8 @@ use super::application::PackageReference;
 use super::ids::{ApplicationId, PackageVersion};
 use serde::{Deserialize, Serialize};
 
-/// Name prefix of the containers that hold files sent with a job. Such a container is deleted with the last job that names it.
+/// Name prefix of the containers that hold files sent with a job. Such a container is deleted with
+/// the last job that names it.
 pub const FILES_PREFIX: &str = "lote-files-";
 
 /// Maximum number of copies that an account may request.
@@ -15,7 +16,8 @@ pub const COPIES_MAX: u8 = 9;
 pub enum ResourceSource {
     /// A single file, downloaded with an HTTP(S) GET.
     HttpUrl(String),
-    /// All blobs of a container whose names start with `prefix`. The URL's SAS must allow reading and listing.
+    /// All blobs of a container whose names start with `prefix`. The URL's SAS must allow reading
+    /// and listing.
     ContainerUrl {
         /// Container URL with its SAS.
         url: String,
@@ -28,7 +30,8 @@ pub enum ResourceSource {
         /// Only blobs whose names start with this prefix are downloaded; empty means all blobs.
         prefix: String,
     },
-    /// A version of an application, installed once per node outside `wd`. Occurs only in messages to hosts.
+    /// A version of an application, installed once per node outside `wd`. Occurs only in messages
+    /// to hosts.
     Package {
         application: ApplicationId,
         version: PackageVersion,
@@ -37,17 +40,20 @@ pub enum ResourceSource {
     },
     /// An unavailable package, with the reason. Occurs only in messages to hosts.
     NoPackage { reference: PackageReference, why: String },
-    /// A file share that the machine must already have mounted; it appears below the node's mounts directory. Occurs only in start tasks,
-    /// and is sent only to hosts that have the label [`MACHINE_LABEL`](super::MACHINE_LABEL) (the machine's resources).
+    /// A file share that the machine must already have mounted; it appears below the node's mounts
+    /// directory. Occurs only in start tasks, and is sent only to hosts that have the label
+    /// [`MACHINE_LABEL`](super::MACHINE_LABEL) (the machine's resources).
     Mount { share: String },
 }
 
-/// An input file, or a container of input files, downloaded to the task's working directory (`wd`) before the command starts.
+/// An input file, or a container of input files, downloaded to the task's working directory (`wd`)
+/// before the command starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceFile {
     /// Where the content comes from.
     pub source: ResourceSource,
-    /// Destination relative to `wd`: a file path for a single URL, a directory for a container. Empty means `wd` itself.
+    /// Destination relative to `wd`: a file path for a single URL, a directory for a container.
+    /// Empty means `wd` itself.
     pub file_path: String,
     /// Unix permission bits, e.g. `0o770`.
     pub file_mode: u32,
@@ -74,7 +80,8 @@ pub enum UploadCondition {
 pub struct ContainerDestination {
     /// Container URL with a SAS that allows writing.
     pub url: String,
-    /// The blob's name, or a virtual directory if the file pattern has a wildcard. Empty if not specified.
+    /// The blob's name, or a virtual directory if the file pattern has a wildcard. Empty if not
+    /// specified.
     pub path: String,
     /// Extra headers for the upload, already checked against the allow-list.
     pub headers: Vec<(String, String)>,

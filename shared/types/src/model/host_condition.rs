@@ -1,12 +1,13 @@
-//! The condition of a worker's machine, reported whenever it changes. It excludes load samples, to keep the log small.
+//! The condition of a worker's machine, reported whenever it changes. It excludes load samples, to
+//! keep the log small.
 
 use super::ids::TaskKey;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostCondition {
-    /// Whether the kernel enforces tasks' memory and core limits. Otherwise the keeper measures each task's memory and
-    /// sets its CPU affinity.
+    /// Whether the kernel enforces tasks' memory and core limits. Otherwise the keeper measures
+    /// each task's memory and sets its CPU affinity.
     pub has_kernel_limits: bool,
     /// Whether the kernel can block a task's access to the GPUs that it has not requested.
     pub has_gpu_filter: bool,

@@ -1,4 +1,5 @@
-//! What a worker has found out about its machine, and which of its looks have failed. Since protocol and cluster version 12.
+//! What a worker has found out about its machine, and which of its looks have failed. Since
+//! protocol and cluster version 12.
 
 use super::PortRange;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,8 @@ impl MachineFault {
     }
 }
 
-/// Variants are encoded by position, so add new variants only just before `Other`, which no worker sends.
+/// Variants are encoded by position, so add new variants only just before `Other`, which no worker
+/// sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FaultSubject {

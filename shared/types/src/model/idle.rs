@@ -1,4 +1,5 @@
-//! What workers and the leader tell each other about tasks that leave their GPUs idle. Since protocol 12.
+//! What workers and the leader tell each other about tasks that leave their GPUs idle. Since
+//! protocol 12.
 
 use super::ids::{AttemptRef, JobKey};
 use super::time::Timestamp;
@@ -12,7 +13,8 @@ pub struct IdleSpan {
     pub until: Timestamp,
 }
 
-/// Asks a worker to look again whether an attempt is idle, because the job `waiter` needs its resources.
+/// Asks a worker to look again whether an attempt is idle, because the job `waiter` needs its
+/// resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdleQuestion {
     pub waiter: JobKey,

@@ -1,8 +1,9 @@
 //! Identifiers.
 //!
-//! There are two kinds. Users choose *names* (`PoolId`, `JobId`, `TaskId`): 1–64 characters, case kept, compared without case (spec
-//! `jobs-and-tasks.md` §1.1). The replicated state assigns sequential *keys* to new records (`PoolKey`, `JobKey`, …): small integers, never
-//! used again, so that a re-used name is never confused with its predecessor.
+//! There are two kinds. Users choose *names* (`PoolId`, `JobId`, `TaskId`): 1–64 characters, case
+//! kept, compared without case (spec `jobs-and-tasks.md` §1.1). The replicated state assigns
+//! sequential *keys* to new records (`PoolKey`, `JobKey`, …): small integers, never used again, so
+//! that a re-used name is never confused with its predecessor.
 
 use serde::{Deserialize, Serialize};
 use smol_str::{SmolStr, format_smolstr};
@@ -27,7 +28,8 @@ pub enum InvalidName {
 
 const NAME_LENGTH_MAX: usize = 64;
 
-/// Maximum length of the suffix that a schedule adds to its name for its jobs: `:job-` and a number.
+/// Maximum length of the suffix that a schedule adds to its name for its jobs: `:job-` and a
+/// number.
 const RUN_LENGTH_MAX: usize = 15;
 
 fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
@@ -37,7 +39,8 @@ fn check_name(text: &str, also_allowed: &[char]) -> Result<(), InvalidName> {
         let shown: String = text.chars().take(NAME_LENGTH_MAX + 1).collect();
         return Err(InvalidName::Length(shown));
     }
-    let allowed = |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '_' || also_allowed.contains(c);
+    let allowed =
+        |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '_' || also_allowed.contains(c);
     match text.chars().find(|c| !allowed(c)) {
         // Refuse a leading dot, because `.` and `..` are special in paths.
         None if text.starts_with('.') => {
@@ -55,19 +58,21 @@ pub fn beginning_of(text: &str) -> u64 {
     u64::from_be_bytes(beginning)
 }
 
-/// Converts the ASCII letters in eight packed bytes to lower case, so that they can be compared as one integer.
+/// Converts the ASCII letters in eight packed bytes to lower case, so that they can be compared as
+/// one integer.
 fn lower_eight(text: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGHEST: u64 = EACH * 0x80;
-    // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then shows whether the byte is at least `A`,
-    // or above `Z`.
+    // Clear each byte's top bit, so that additions cannot carry into the next byte. That bit then
+    // shows whether the byte is at least `A`, or above `Z`.
     let low = text & !HIGHEST;
     let from_a = low + EACH * (0x80 - u64::from(b'A'));
     let beyond_z = low + EACH * (0x7f - u64::from(b'Z'));
     text | ((from_a & !beyond_z & !text & HIGHEST) >> 2)
 }
 
-/// Orders names without regard to case. They are keys of every index, so eight bytes are compared at once.
+/// Orders names without regard to case. They are keys of every index, so eight bytes are compared
+/// at once.
 pub fn compare_names(mine: &[u8], theirs: &[u8]) -> std::cmp::Ordering {
     let mut mine = mine;
     let mut theirs = theirs;
@@ -75,7 +80,8 @@ pub fn compare_names(mine: &[u8], theirs: &[u8]) -> std::cmp::Ordering {
         (mine.split_first_chunk(), theirs.split_first_chunk())
     {
         if some != others {
-            let [mine, theirs] = [some, others].map(|eight| lower_eight(u64::from_be_bytes(*eight)));
+            let [mine, theirs] =
+                [some, others].map(|eight| lower_eight(u64::from_be_bytes(*eight)));
             let order = mine.cmp(&theirs);
             if order.is_ne() {
                 return order;
@@ -112,8 +118,8 @@ macro_rules! define_name {
                 &self.0
             }
 
-            /// The first eight characters as an integer sort key, which makes most comparisons fast. If two keys are equal, compare the
-            /// full names.
+            /// The first eight characters as an integer sort key, which makes most comparisons
+            /// fast. If two keys are equal, compare the full names.
             pub fn beginning(&self) -> u64 {
                 lower_eight(beginning_of(&self.0))
             }
@@ -210,7 +216,8 @@ impl TaskId {
         TaskId(format_smolstr!("{number}"))
     }
 
-    /// Parses the id as a decimal integer, ignoring leading zeros. Dependency ranges match such ids.
+    /// Parses the id as a decimal integer, ignoring leading zeros. Dependency ranges match such
+    /// ids.
     pub fn number(&self) -> Option<i32> {
         self.as_str().parse().ok()
     }
@@ -268,13 +275,13 @@ define_key!(
     HostKey, u32
 );
 define_key!(
-    /// Which run of a task this is. 0 = never placed; the first attempt is 1. Messages carry this number, so that stale messages are
-    /// detected.
+    /// Which run of a task this is. 0 = never placed; the first attempt is 1. Messages carry this
+    /// number, so that stale messages are detected.
     Attempt, u32
 );
 define_key!(
-    /// A random id, renewed whenever a worker's keeper starts with no running tasks. It distinguishes a restart of the
-    /// worker process (same id) from a loss of its tasks (new id).
+    /// A random id, renewed whenever a worker's keeper starts with no running tasks. It
+    /// distinguishes a restart of the worker process (same id) from a loss of its tasks (new id).
     BootId, u64
 );
 
@@ -318,7 +325,8 @@ mod tests {
             .flat_map(|end| (0..20).map(move |length| format!("{}{end}", &long[..length])))
             .flat_map(|name| [name.to_uppercase(), name])
             .collect();
-        for (one, other) in names.iter().flat_map(|one| names.iter().map(move |other| (one, other))) {
+        for (one, other) in names.iter().flat_map(|one| names.iter().map(move |other| (one, other)))
+        {
             let expected = one.to_lowercase().cmp(&other.to_lowercase());
             assert_eq!(compare_names(one.as_bytes(), other.as_bytes()), expected, "{one} {other}");
             let [mine, theirs] = [one, other].map(|name| TaskId(name.into()).beginning());
@@ -331,7 +339,10 @@ mod tests {
         assert_eq!(TaskId::new(""), Err(InvalidName::Length(String::new())));
         assert!(matches!(TaskId::new(&"x".repeat(65)), Err(InvalidName::Length(_))));
         let bad = TaskId::new("a/b").unwrap_err();
-        assert_eq!(bad.to_string(), "`a/b` contains `/`; only letters, digits, `-` and `_` are allowed");
+        assert_eq!(
+            bad.to_string(),
+            "`a/b` contains `/`; only letters, digits, `-` and `_` are allowed"
+        );
         assert!(PoolId::new("s:job-1").is_err());
         assert!(JobId::new("s:job-1").is_ok());
         let longest = ScheduleId::new(&"s".repeat(64)).unwrap();

@@ -4,7 +4,9 @@ use super::duration::Span;
 use super::ids::{JobId, JobKey};
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum JobState {
     #[default]
     Active,
@@ -31,7 +33,8 @@ impl JobState {
     }
 }
 
-/// How disabling a job treats its running tasks; of two overlapping requests the stronger wins (spec §3.5).
+/// How disabling a job treats its running tasks; of two overlapping requests the stronger wins
+/// (spec §3.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DisableTasks {
     Wait,
@@ -67,8 +70,8 @@ impl Default for JobConstraints {
 
 /// Job metadata key. Its value is the storage container that holds the files uploaded with the job.
 pub const FILES_METADATA: &str = "lote-files";
-/// Job metadata key that marks a job which sends a notification when another job ends. Its value names that other job. The URLs in a
-/// notification job are secrets.
+/// Job metadata key that marks a job which sends a notification when another job ends. Its value
+/// names that other job. The URLs in a notification job are secrets.
 pub const NOTIFY_METADATA: &str = "lote-notify";
 /// The id of a notification job is that of the job that it reports on, with this suffix.
 pub const NOTIFY_SUFFIX: &str = "-notify";
@@ -81,8 +84,8 @@ pub struct AwaitedJob {
     pub end: JobEnd,
 }
 
-/// The environment variable that tells tasks how their job's dependencies ended. It has one line per job, such as `frames: 1991 succeeded,
-/// 9 failed`.
+/// The environment variable that tells tasks how their job's dependencies ended. It has one line
+/// per job, such as `frames: 1991 succeeded, 9 failed`.
 pub const AFTER_VARIABLE: &str = "LOTE_AFTER";
 
 /// The outcome that a job dependency requires.

@@ -54,7 +54,9 @@ mod tests {
             load.differs(&known)
         };
         assert!(!with(|load| load.cpu_percent = 54) && with(|load| load.cpu_percent = 45));
-        assert!(!with(|load| load.memory.used_mib = 549) && with(|load| load.memory.used_mib = 550));
+        assert!(
+            !with(|load| load.memory.used_mib = 549) && with(|load| load.memory.used_mib = 550)
+        );
         assert!(!with(|load| load.disk.used_mib = 940) && with(|load| load.disk.all_mib = 2_000));
         assert_eq!(Part::default().percent(), 0);
         assert_eq!(Part { used_mib: u64::MAX, all_mib: 1 }.percent(), 100);

@@ -92,11 +92,13 @@ pub struct HostCapacity {
     pub labels: Vec<(String, String)>,
 }
 
-/// Name of the host label that holds the real number of cores. Set only if the host offers a different number for nodes.
+/// Name of the host label that holds the real number of cores. Set only if the host offers a
+/// different number for nodes.
 const CORES_LABEL: &str = "lote.cores";
 
 impl HostCapacity {
-    /// Records the real number of cores. `lote up` offers more cores than it has, so that pools of any cloud VM size can start.
+    /// Records the real number of cores. `lote up` offers more cores than it has, so that pools of
+    /// any cloud VM size can start.
     #[must_use]
     pub fn having(mut self, cores: u32) -> HostCapacity {
         self.labels.push((CORES_LABEL.to_owned(), cores.to_string()));

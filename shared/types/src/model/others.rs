@@ -4,19 +4,24 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The JSON properties of a pool, job or task that have no field in its spec struct. Stored as the text of a JSON object, with the API's
-/// property names; an empty string means no properties.
+/// The JSON properties of a pool, job or task that have no field in its spec struct. Stored as the
+/// text of a JSON object, with the API's property names; an empty string means no properties.
 ///
-/// Every release stores, replicates and merges this text unchanged, returns it in responses, and sends a task's text to its host. So adding
-/// a property here needs no new cluster version.
+/// Every release stores, replicates and merges this text unchanged, returns it in responses, and
+/// sends a task's text to its host. So adding a property here needs no new cluster version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Others(String);
 
 impl Others {
-    /// Stores the properties `members`. A `null` value has a meaning only in an update, where it removes the property.
+    /// Stores the properties `members`. A `null` value has a meaning only in an update, where it
+    /// removes the property.
     pub fn new(members: Map<String, Value>) -> Others {
-        if members.is_empty() { Others::default() } else { Others(Value::Object(members).to_string()) }
+        if members.is_empty() {
+            Others::default()
+        } else {
+            Others(Value::Object(members).to_string())
+        }
     }
 
     pub fn as_str(&self) -> &str {
@@ -39,7 +44,8 @@ impl Others {
         self.merge(&Others::new([(name.to_owned(), value)].into_iter().collect()));
     }
 
-    /// Copies the properties of `change`, and removes those that `change` sets to `null`. All releases produce the same text.
+    /// Copies the properties of `change`, and removes those that `change` sets to `null`. All
+    /// releases produce the same text.
     pub fn merge(&mut self, change: &Others) {
         let Ok(change) = serde_json::from_str::<Map<String, Value>>(&change.0) else { return };
         let mut members = self.members();
@@ -76,7 +82,8 @@ mod tests {
         }
     }
 
-    /// Properties are sorted whatever their input order, because the text is part of the state's running hash.
+    /// Properties are sorted whatever their input order, because the text is part of the state's
+    /// running hash.
     #[test]
     fn a_change_replaces_whole_members() {
         let merged = |old: &str, change: &str| {

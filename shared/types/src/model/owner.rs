@@ -6,8 +6,8 @@ use std::fmt;
 
 /// A user name together with a user id.
 ///
-/// Older releases stored only the name. So a name alone stands for the first user id that signed in under it, which the cluster records,
-/// and only later users of that name carry their id.
+/// Older releases stored only the name. So a name alone stands for the first user id that signed in
+/// under it, which the cluster records, and only later users of that name carry their id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Owner {

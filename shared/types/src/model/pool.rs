@@ -2,14 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The pool metadata key that lists the containers that the pool's tasks may use: `NAME` or `NAME:read`, separated by commas.
+/// The pool metadata key that lists the containers that the pool's tasks may use: `NAME` or
+/// `NAME:read`, separated by commas.
 pub const CONTAINERS: &str = "lote-containers";
 
-/// Name of the pool metadata item that lets the pool's idle nodes share their machine with another account's empty pool.
+/// Name of the pool metadata item that lets the pool's idle nodes share their machine with another
+/// account's empty pool.
 pub const GIVES_WAY: &str = "lote-gives-way";
 
-/// The name of the pool that the first command creates on a cluster started with `lote up`. This pool is the default only while no other
-/// pool exists.
+/// The name of the pool that the first command creates on a cluster started with `lote up`. This
+/// pool is the default only while no other pool exists.
 pub const FIRST_POOL: &str = "machine";
 
 /// The node size that the API shows for per-machine pools.
@@ -50,7 +52,8 @@ impl AllocationState {
     }
 }
 
-/// How a pool picks the node for the next task: the emptiest node, or the fullest node that still has room.
+/// How a pool picks the node for the next task: the emptiest node, or the fullest node that still
+/// has room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FillType {
     Spread,

@@ -1,7 +1,7 @@
 //! The TCP ports at which the machines of a job reach each other.
 //!
-//! The machines meet at a port that the leader chooses from the first quarter of the range. Agents and MPI take any free port of the rest,
-//! so they never occupy the port of a later meeting.
+//! The machines meet at a port that the leader chooses from the first quarter of the range. Agents
+//! and MPI take any free port of the rest, so they never occupy the port of a later meeting.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -54,13 +54,17 @@ impl FromStr for PortRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<PortRange, String> {
-        let ends = text.split_once('-').map(|(first, last)| (first.parse::<u16>(), last.parse::<u16>()));
+        let ends =
+            text.split_once('-').map(|(first, last)| (first.parse::<u16>(), last.parse::<u16>()));
         match ends {
-            Some((Ok(first), Ok(last))) if first >= FIRST_MIN && (first..=last).len() >= COUNT_MIN.into() => {
+            Some((Ok(first), Ok(last)))
+                if first >= FIRST_MIN && (first..=last).len() >= COUNT_MIN.into() =>
+            {
                 Ok(PortRange { first, last })
             }
             _ => Err(format!(
-                "`{text}` is no range of at least {COUNT_MIN} ports between {FIRST_MIN} and 65535; write it as {}",
+                "`{text}` is no range of at least {COUNT_MIN} ports between {FIRST_MIN} and \
+                 65535; write it as {}",
                 PortRange::default()
             )),
         }

@@ -13,7 +13,8 @@ pub const RANKS_PROTOCOL: u32 = 12;
 pub struct Ranks {
     pub count: u32,
     pub machines_max: u16,
-    /// Whether each machine gets all of the requested memory, as with `--mem`, instead of its ranks' share.
+    /// Whether each machine gets all of the requested memory, as with `--mem`, instead of its
+    /// ranks' share.
     pub is_memory_per_machine: bool,
 }
 
@@ -56,14 +57,17 @@ impl Ranks {
         low
     }
 
-    /// Places the ranks on the fewest machines, given how many each has room for. The last part goes where it fits best.
+    /// Places the ranks on the fewest machines, given how many each has room for. The last part
+    /// goes where it fits best.
     pub fn divide<M>(self, rooms: impl Iterator<Item = (M, u32)>) -> Option<Vec<(M, u32)>> {
         let mut rooms: Vec<(M, u32)> = rooms.filter(|(_, room)| *room > 0).collect();
         let mut parts = Vec::new();
         let mut left = self.count;
         while left > 0 && parts.len() < self.machines_max.into() {
-            let (best, _) =
-                rooms.iter().enumerate().min_by_key(|(_, (_, room))| (Reverse(left.min(*room)), *room))?;
+            let (best, _) = rooms
+                .iter()
+                .enumerate()
+                .min_by_key(|(_, (_, room))| (Reverse(left.min(*room)), *room))?;
             let (machine, room) = rooms.remove(best);
             parts.push((machine, room.min(left)));
             left = left.saturating_sub(room);
@@ -77,7 +81,8 @@ impl Ranks {
         whole: &Resources,
         machines: impl Iterator<Item = Resources>,
     ) -> Option<u16> {
-        let rooms = machines.map(|has| ((), self.most(|ranks| self.part(whole, ranks).fit_in(&has))));
+        let rooms =
+            machines.map(|has| ((), self.most(|ranks| self.part(whole, ranks).fit_in(&has))));
         self.divide(rooms)?.len().try_into().ok()
     }
 }
@@ -108,6 +113,9 @@ mod tests {
     fn memory_is_for_each_rank_or_for_each_machine() {
         let whole = Resources { cores: 8, memory_mib: 400, gpus: 4 };
         assert_eq!(ranks(4).part(&whole, 3), Resources { cores: 6, memory_mib: 300, gpus: 3 });
-        assert_eq!(Ranks { is_memory_per_machine: true, ..ranks(4) }.part(&whole, 3).memory_mib, 400);
+        assert_eq!(
+            Ranks { is_memory_per_machine: true, ..ranks(4) }.part(&whole, 3).memory_mib,
+            400
+        );
     }
 }

@@ -1,13 +1,15 @@
-//! The resources that tasks request beyond slots: cores, memory and GPUs of their machine, and limits that all jobs share.
+//! The resources that tasks request beyond slots: cores, memory and GPUs of their machine, and
+//! limits that all jobs share.
 //!
-//! Slots divide nodes, whose sizes need not match the hardware: `lote up` offers 64 cores to sized pools on any machine. Only the resources
-//! requested here are checked against the real machine.
+//! Slots divide nodes, whose sizes need not match the hardware: `lote up` offers 64 cores to sized
+//! pools on any machine. Only the resources requested here are checked against the real machine.
 
 use super::node::HostCapacity;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The host label that reports the machine's resources. It also shows that the host supports [`Grant`].
+/// The host label that reports the machine's resources. It also shows that the host supports
+/// [`Grant`].
 pub const MACHINE_LABEL: &str = "lote.machine";
 /// The host label that reports the GPU model, as the driver names it.
 pub const GPU_MODEL_LABEL: &str = "lote.gpu";
@@ -57,11 +59,13 @@ impl Resources {
         }
     }
 
-    /// Describes each amount of `self` that is less than `needs`. An amount of zero is named too: "0 GPUs".
+    /// Describes each amount of `self` that is less than `needs`. An amount of zero is named too:
+    /// "0 GPUs".
     pub fn short_of(&self, needs: &Resources) -> String {
         let parts = [
             (needs.cores > self.cores).then(|| counted(self.cores, "core")),
-            (needs.memory_mib > self.memory_mib).then(|| format!("{} of memory", Mib(self.memory_mib))),
+            (needs.memory_mib > self.memory_mib)
+                .then(|| format!("{} of memory", Mib(self.memory_mib))),
             (needs.gpus > self.gpus).then(|| counted(self.gpus, "GPU")),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -130,8 +134,8 @@ pub struct Machine {
 }
 
 impl Mib {
-    /// Describes how a task exceeded this limit. Omits the usage unless it is above the limit, because the kernel stops a task at the
-    /// limit.
+    /// Describes how a task exceeded this limit. Omits the usage unless it is above the limit,
+    /// because the kernel stops a task at the limit.
     pub fn exceeded_by(self, used_mib: u64) -> String {
         if used_mib > self.0 {
             format!("over its {self} of memory: {}", Mib(used_mib))
@@ -185,7 +189,9 @@ impl HostCapacity {
 
     /// The type of the host's GPUs, if the operator or the driver names one.
     pub fn gpu_type(&self) -> Option<&str> {
-        let value = |label: &str| self.labels.iter().find(|(name, value)| name == label && !value.is_empty());
+        let value = |label: &str| {
+            self.labels.iter().find(|(name, value)| name == label && !value.is_empty())
+        };
         value(GPU_TYPE_LABEL).or_else(|| value(GPU_MODEL_LABEL)).map(|(_, value)| value.as_str())
     }
 }
@@ -196,12 +202,18 @@ mod tests {
 
     #[test]
     fn a_machine_is_read_back_and_others_are_none() {
-        let machine =
-            Machine { id: "ab 12".to_owned(), has: Resources { cores: 8, memory_mib: 32_000, gpus: 2 } };
+        let machine = Machine {
+            id: "ab 12".to_owned(),
+            has: Resources { cores: 8, memory_mib: 32_000, gpus: 2 },
+        };
         let host = |labels| HostCapacity { cores: 64, memory_mib: 1, disk_mib: 1, labels };
         assert_eq!(Machine::of(&host(vec![machine.label()])), Some(machine));
         for said in ["", "8", "8 x 2 id", "8 32000 2"] {
-            assert_eq!(Machine::of(&host(vec![(MACHINE_LABEL.to_owned(), said.to_owned())])), None, "{said}");
+            assert_eq!(
+                Machine::of(&host(vec![(MACHINE_LABEL.to_owned(), said.to_owned())])),
+                None,
+                "{said}"
+            );
         }
         assert_eq!(Machine::of(&host(vec![])), None);
     }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 /// The placeholder for the host name in paths.
 const HOST: &str = "%N";
 
-/// A task's `outputTo` property: the user's files to which stdout and stderr are redirected. A stream without a path stays in the task's
-/// directory.
+/// A task's `outputTo` property: the user's files to which stdout and stderr are redirected. A
+/// stream without a path stays in the task's directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OutputTo {
@@ -36,7 +36,9 @@ impl OutputTo {
     /// Describes for display where each stream goes.
     pub fn said(&self) -> String {
         match (&self.stdout, &self.stderr) {
-            (Some(stdout), Some(stderr)) if stdout == stderr => format!("its output goes to {stdout}"),
+            (Some(stdout), Some(stderr)) if stdout == stderr => {
+                format!("its output goes to {stdout}")
+            }
             (Some(stdout), Some(stderr)) => {
                 format!("its standard output goes to {stdout} and its standard error to {stderr}")
             }
@@ -67,7 +69,8 @@ mod tests {
     #[test]
     fn paths_are_those_of_the_host() {
         let of = |text: &str| OutputTo::of(&Others::from(text));
-        let to = of(r#"{"outputTo": {"stdout": "/x/%N.out", "stderr": "/x/%N.out"}}"#).unwrap().on("n1");
+        let to =
+            of(r#"{"outputTo": {"stdout": "/x/%N.out", "stderr": "/x/%N.out"}}"#).unwrap().on("n1");
         assert_eq!(to.paths().collect::<Vec<_>>(), ["/x/n1.out"]);
         assert!(!to.append);
         assert_eq!(to.said(), "its output goes to /x/n1.out");

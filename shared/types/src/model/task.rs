@@ -1,4 +1,5 @@
-//! Tasks: their limits and states, and how an attempt can end (`jobs-and-tasks.md` §5, `task-execution.md`).
+//! Tasks: their limits and states, and how an attempt can end (`jobs-and-tasks.md` §5,
+//! `task-execution.md`).
 
 use super::duration::Span;
 use super::faults::{RestartCause, SetupFailure};
@@ -6,7 +7,8 @@ use super::ids::{JobId, TaskId};
 use super::resources::Mib;
 use serde::{Deserialize, Serialize};
 
-/// Directory of a task below its node's root (`files-and-storage.md` §1). A schedule's jobs are grouped under the schedule's id.
+/// Directory of a task below its node's root (`files-and-storage.md` §1). A schedule's jobs are
+/// grouped under the schedule's id.
 pub fn task_directory(job: &JobId, task: &TaskId) -> String {
     match job.as_str().split_once(':') {
         Some((schedule, run)) => format!("workitems/{schedule}/{run}/{task}"),
@@ -28,7 +30,8 @@ pub struct MetadataItem {
     pub value: String,
 }
 
-/// Limits of a task. Kept in memory: the state machine uses them to decide retries, and the node to enforce wall clock and retention.
+/// Limits of a task. Kept in memory: the state machine uses them to decide retries, and the node to
+/// enforce wall clock and retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskConstraints {
     /// Time limit for one attempt, including its downloads.
@@ -42,7 +45,8 @@ pub struct TaskConstraints {
 impl TaskConstraints {
     /// How long a task directory is kept by default: seven days (`files-and-storage.md` §6).
     pub const DEFAULT_RETENTION: Span = Span::from_secs(7 * 86_400);
-    /// The retention time of a job that the user wants kept: a hundred years, so in effect until the node's disk is full.
+    /// The retention time of a job that the user wants kept: a hundred years, so in effect until
+    /// the node's disk is full.
     pub const KEPT_RETENTION: Span = Span::from_secs(36_500 * 86_400);
 
     /// Whether no retry is left after `retry_count` retries; the negation of [`may_retry`].
@@ -51,8 +55,8 @@ impl TaskConstraints {
     }
 }
 
-/// Whether another retry is allowed after `retry_count` retries. Applies to a task, job preparation or start task that exited with a
-/// non-zero code. A negative limit means unlimited retries.
+/// Whether another retry is allowed after `retry_count` retries. Applies to a task, job preparation
+/// or start task that exited with a non-zero code. A negative limit means unlimited retries.
 pub fn may_retry(max_retry_count: i32, retry_count: u32) -> bool {
     u32::try_from(max_retry_count).map_or(true, |max| retry_count < max)
 }
@@ -68,7 +72,9 @@ impl Default for TaskConstraints {
 }
 
 /// State of a task as the API shows it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum TaskState {
     #[default]
     Active,
@@ -113,7 +119,8 @@ pub struct FailureInfo {
 }
 
 impl FailureInfo {
-    /// Removes the message and the details, for users who may not read the task: the text can name its files and programs.
+    /// Removes the message and the details, for users who may not read the task: the text can name
+    /// its files and programs.
     #[must_use]
     pub fn without_text(self) -> FailureInfo {
         FailureInfo { message: String::new(), details: Vec::new(), ..self }
@@ -130,7 +137,12 @@ impl FailureInfo {
     }
 
     fn new(category: FailureCategory, code: &str, message: impl Into<String>) -> FailureInfo {
-        FailureInfo { category, code: code.to_owned(), message: message.into(), details: Vec::new() }
+        FailureInfo {
+            category,
+            code: code.to_owned(),
+            message: message.into(),
+            details: Vec::new(),
+        }
     }
 
     /// Adds a detail.
@@ -187,24 +199,27 @@ impl FailureInfo {
     }
 }
 
-/// How an attempt ended, as the node observed it. The state machine decides the consequence (final, retry, recovery) by
-/// the table of `task-execution.md` §9.1.
+/// How an attempt ended, as the node observed it. The state machine decides the consequence (final,
+/// retry, recovery) by the table of `task-execution.md` §9.1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptOutcome {
-    /// The process ran and exited by itself. `upload` is the failure to upload the output files, if any.
+    /// The process ran and exited by itself. `upload` is the failure to upload the output files, if
+    /// any.
     Exited { exit_code: i32, upload: Option<Box<FailureInfo>> },
     /// The process never started: preparing the directory, fetching files or launching failed.
     NotStarted(Box<FailureInfo>),
-    /// The attempt exceeded its wall-clock limit and was ended; the collected exit code does not affect the result.
+    /// The attempt exceeded its wall-clock limit and was ended; the collected exit code does not
+    /// affect the result.
     WallClock { exit_code: Option<i32> },
     /// The attempt was ended at a coordinator's request.
     Killed { exit_code: Option<i32> },
-    /// The node lost the attempt through no fault of the task: the node restarted, its keeper died, or its software
-    /// failed.
+    /// The node lost the attempt through no fault of the task: the node restarted, its keeper died,
+    /// or its software failed.
     Lost { reason: String },
     /// The attempt used more memory than it had requested, and was ended.
     OverMemory { exit_code: i32, used_mib: u64, limit_mib: u64 },
-    /// The worker itself decided to end the attempt. `exit_code` is `None` if no process had started. Since protocol 11.
+    /// The worker itself decided to end the attempt. `exit_code` is `None` if no process had
+    /// started. Since protocol 11.
     Interrupted { exit_code: Option<i32>, cause: RestartCause },
     /// The process failed before it could execute the task's program. Since protocol 11.
     SetupFailed(Box<SetupFailure>),
@@ -215,7 +230,9 @@ impl AttemptOutcome {
     pub fn is_cut_short(&self) -> bool {
         matches!(
             self,
-            AttemptOutcome::Killed { .. } | AttemptOutcome::Lost { .. } | AttemptOutcome::Interrupted { .. }
+            AttemptOutcome::Killed { .. }
+                | AttemptOutcome::Lost { .. }
+                | AttemptOutcome::Interrupted { .. }
         )
     }
 

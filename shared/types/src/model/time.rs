@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Milliseconds since 1970-01-01T00:00:00Z, as stamped by the leader. The decision logic uses only these timestamps, and never reads a
-/// clock.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// Milliseconds since 1970-01-01T00:00:00Z, as stamped by the leader. The decision logic uses only
+/// these timestamps, and never reads a clock.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
@@ -41,8 +43,8 @@ impl Timestamp {
         self.to_jiff().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()
     }
 
-    /// Reads ISO 8601 in UTC or with an offset, or RFC 1123. Times outside the supported range are clamped, because client languages use
-    /// such extreme values for "never".
+    /// Reads ISO 8601 in UTC or with an offset, or RFC 1123. Times outside the supported range are
+    /// clamped, because client languages use such extreme values for "never".
     pub fn parse(text: &str) -> Option<Timestamp> {
         let text = text.trim();
         let exact = text
@@ -55,8 +57,9 @@ impl Timestamp {
         }
         let civil: jiff::civil::DateTime = text.trim_end_matches('Z').parse().ok()?;
         let zoned = civil.to_zoned(jiff::tz::TimeZone::UTC);
-        let ms =
-            zoned.map_or(Self::MAX.0, |zoned| u64::try_from(zoned.timestamp().as_millisecond()).unwrap_or(0));
+        let ms = zoned.map_or(Self::MAX.0, |zoned| {
+            u64::try_from(zoned.timestamp().as_millisecond()).unwrap_or(0)
+        });
         Some(Timestamp(ms.min(Self::MAX.0)))
     }
 }
@@ -85,10 +88,15 @@ mod tests {
         assert_eq!(t.to_string(), "2023-09-07T06:26:58.25Z");
         assert_eq!(t.to_http_date(), "Thu, 07 Sep 2023 06:26:58 GMT");
         assert_eq!(Timestamp::parse("2023-09-07T06:26:58.2500000Z"), Some(t));
-        assert_eq!(Timestamp::parse("Thu, 07 Sep 2023 06:26:58 GMT"), Some(Timestamp(1_694_068_018_000)));
+        assert_eq!(
+            Timestamp::parse("Thu, 07 Sep 2023 06:26:58 GMT"),
+            Some(Timestamp(1_694_068_018_000))
+        );
         assert_eq!(Timestamp::parse("2025-01-01"), Some(Timestamp(1_735_689_600_000)));
         assert_eq!(Timestamp::parse("yesterday"), None);
-        for never in ["9999-12-31T23:59:59Z", "9999-12-31T23:59:59.9999999Z", "9999-12-31T23:59:59.999999"] {
+        for never in
+            ["9999-12-31T23:59:59Z", "9999-12-31T23:59:59.9999999Z", "9999-12-31T23:59:59.999999"]
+        {
             assert_eq!(Timestamp::parse(never), Some(Timestamp::MAX), "{never}");
         }
         assert_eq!(Timestamp::parse("0001-01-01T00:00:00Z"), Some(Timestamp(0)));

@@ -34,13 +34,15 @@ impl Usage {
     }
 }
 
-/// If a task ran at least this long, its worker reports its usage at once, for comparison with the requested resources.
+/// If a task ran at least this long, its worker reports its usage at once, for comparison with the
+/// requested resources.
 pub const NOTABLE_RUN_MS: u64 = 1_000;
 
 /// The property of an attempt's result that has the mean load of its GPUs.
 pub const GPU_PERCENT: &str = "gpuPercent";
 
-/// A running task's current resource usage on one machine. A worker measures it on request; it is never stored.
+/// A running task's current resource usage on one machine. A worker measures it on request; it is
+/// never stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LiveUse {

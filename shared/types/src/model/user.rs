@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Name of the host label that shows support for [`UserAccount`]. Its value says which users the host runs tasks as.
+/// Name of the host label that shows support for [`UserAccount`]. Its value says which users the
+/// host runs tasks as.
 pub const USERS_LABEL: &str = "lote.users";
 
-/// Name of the host label that is set if tasks run as the worker's own OS user. Its value is that user's id and name.
+/// Name of the host label that is set if tasks run as the worker's own OS user. Its value is that
+/// user's id and name.
 pub const USER_LABEL: &str = "lote.user";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +43,8 @@ pub enum UserIdentity {
     Account(Box<UserAccount>),
     /// The pool has no account of this name. Like [`UserIdentity::Account`], only sent to nodes.
     NoAccount(String),
-    /// The submitting user, as confirmed by a worker's signature (`lote_shared::voucher`). A request cannot simply name this user.
+    /// The submitting user, as confirmed by a worker's signature (`lote_shared::voucher`). A
+    /// request cannot simply name this user.
     Person(Box<Person>),
 }
 
@@ -62,7 +65,10 @@ impl Person {
     /// Refuses a system account, or a user whom the machine's user database cannot resolve now.
     pub fn check(id: u32, name: &str) -> Result<(), String> {
         if id < Person::FIRST_USER {
-            return Err(format!("user id {id} is none of a person; those begin at {}", Person::FIRST_USER));
+            return Err(format!(
+                "user id {id} is none of a person; those begin at {}",
+                Person::FIRST_USER
+            ));
         }
         if (61_184..=65_519).contains(&id) {
             return Err(format!(

@@ -5,20 +5,22 @@ use serde::{Deserialize, Serialize};
 
 /// Signals of Linux by their numbers, from 1 on.
 const SIGNALS: [&str; 31] = [
-    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE",
-    "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ",
-    "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
+    "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2",
+    "PIPE", "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG",
+    "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
 
 /// The number of a signal that is written as `USR1`, `SIGUSR1` or `10`.
 pub fn signal_number(text: &str) -> Option<i32> {
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let known = (1..).zip(SIGNALS).find(|(number, known)| *known == name || number.to_string() == text);
+    let known =
+        (1..).zip(SIGNALS).find(|(number, known)| *known == name || number.to_string() == text);
     known.map(|(number, _)| number)
 }
 
-/// The name of the property in an attempt's result that holds the signal that ended the main process.
+/// The name of the property in an attempt's result that holds the signal that ended the main
+/// process.
 pub const ENDING_SIGNAL: &str = "signal";
 
 /// The processes of a task that get a signal.
@@ -60,9 +62,13 @@ mod tests {
 
     #[test]
     fn signals_have_names_and_numbers() {
-        for (text, number) in
-            [("USR1", Some(10)), ("sigterm", Some(15)), ("31", Some(31)), ("2", Some(2)), ("", None)]
-        {
+        for (text, number) in [
+            ("USR1", Some(10)),
+            ("sigterm", Some(15)),
+            ("31", Some(31)),
+            ("2", Some(2)),
+            ("", None),
+        ] {
             assert_eq!(signal_number(text), number, "{text}");
         }
         for wrong in ["0", "32", "-9", "+9", "SIG", "SIG9", "USR3"] {

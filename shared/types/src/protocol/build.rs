@@ -1,6 +1,8 @@
-//! Reports a coordinator's build: a peer opens a `Protocol::Build` stream, and the coordinator answers with one frame.
+//! Reports a coordinator's build: a peer opens a `Protocol::Build` stream, and the coordinator
+//! answers with one frame.
 //!
-//! All builds must understand this protocol and its message, so neither may change. Any new information needs its own protocol.
+//! All builds must understand this protocol and its message, so neither may change. Any new
+//! information needs its own protocol.
 
 use serde::{Deserialize, Serialize};
 

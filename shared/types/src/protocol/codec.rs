@@ -1,14 +1,17 @@
-//! The only entry point to bincode. It adds a format byte and a schema version, limits the size, and rejects trailing bytes.
+//! The only entry point to bincode. It adds a format byte and a schema version, limits the size,
+//! and rejects trailing bytes.
 //!
-//! Everything decoded here came from a network or a disk, so sizes are checked before anything is allocated and
-//! every failure is an error value. Persisted enums only grow at the end; golden-bytes tests pin them.
+//! Everything decoded here came from a network or a disk, so sizes are checked before anything is
+//! allocated and every failure is an error value. Persisted enums only grow at the end;
+//! golden-bytes tests pin them.
 
 use bincode::Options;
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use std::cell::Cell;
 use std::io::{self, Write};
 
-/// Format byte for bincode 1.3 with variable-width integers. A future format would get another byte.
+/// Format byte for bincode 1.3 with variable-width integers. A future format would get another
+/// byte.
 const FORMAT_BINCODE: u8 = 1;
 
 /// Default size limit of a message or record in bytes; a caller may set a lower limit.
@@ -65,7 +68,8 @@ pub fn encode_within<T: Serialize>(version: u8, value: &T, limit: u64) -> Result
     Ok(out)
 }
 
-/// A stack buffer for encoding one row. Single-byte writes are common, and it handles them faster than a slice's `Write` does.
+/// A stack buffer for encoding one row. Single-byte writes are common, and it handles them faster
+/// than a slice's `Write` does.
 struct StackBuffer {
     bytes: [u8; USUAL_BYTES],
     used: usize,
@@ -94,9 +98,14 @@ impl Write for StackBuffer {
     }
 }
 
-fn encode_into<T: Serialize>(mut out: impl Write, version: u8, value: &T) -> Result<(), bincode::Error> {
+fn encode_into<T: Serialize>(
+    mut out: impl Write,
+    version: u8,
+    value: &T,
+) -> Result<(), bincode::Error> {
     out.write_all(&[FORMAT_BINCODE, version])?;
-    // Set no size limit here: bincode would then traverse the value an extra time to compute its size.
+    // Set no size limit here: bincode would then traverse the value an extra time to compute its
+    // size.
     bincode::DefaultOptions::new().serialize_into(out, value)
 }
 
@@ -123,9 +132,11 @@ pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8], limit: u64) -> Res
     }
 }
 
-/// Decodes a field of a recursive type with a depth limit, for `#[serde(deserialize_with)]`. The size limit does not protect the stack:
-/// each level takes only a few bytes.
-pub fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+/// Decodes a field of a recursive type with a depth limit, for `#[serde(deserialize_with)]`. The
+/// size limit does not protect the stack: each level takes only a few bytes.
+pub fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
     const DEPTH_MAX: u8 = 8;
     thread_local! {
         static DEPTH: Cell<u8> = const { Cell::new(0) };
@@ -177,11 +188,14 @@ pub fn encode_frame<T: Serialize>(
     Ok(())
 }
 
-/// Reads the length of a frame's body from its prefix, and checks it before anything is allocated; `None` is the end mark.
+/// Reads the length of a frame's body from its prefix, and checks it before anything is allocated;
+/// `None` is the end mark.
 pub fn frame_length(prefix: [u8; FRAME_PREFIX_BYTES], limit: u32) -> Result<Option<usize>, Error> {
     match u32::from_be_bytes(prefix) {
         0 => Ok(None),
-        length if length > limit => Err(Error::TooLarge { size: length.into(), limit: limit.into() }),
+        length if length > limit => {
+            Err(Error::TooLarge { size: length.into(), limit: limit.into() })
+        }
         length => Ok(Some(length as usize)),
     }
 }
@@ -210,7 +224,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Prefers small byte values: they are valid variant tags and lengths, so that many of the random inputs decode.
+        /// Prefers small byte values: they are valid variant tags and lengths, so that many of the
+        /// random inputs decode.
         #[test]
         fn any_bytes_are_refused_or_read_as_a_message_that_comes_back(
             bytes in proptest::collection::vec(proptest::prop_oneof![4 => 0..4_u8, 1 => 0..=u8::MAX], 0..24),
@@ -248,7 +263,10 @@ mod tests {
         let error = encode_frame(&mut out, 3, &"abcd", 6).unwrap_err();
         assert!(matches!(error, Error::TooLarge { size: 5, limit: 6 }), "{error}");
         assert_eq!(out.len(), 11, "a refused message leaves nothing behind");
-        assert!(matches!(frame_length([0, 0, 0, 7], 6), Err(Error::TooLarge { size: 7, limit: 6 })));
+        assert!(matches!(
+            frame_length([0, 0, 0, 7], 6),
+            Err(Error::TooLarge { size: 7, limit: 6 })
+        ));
         assert!(matches!(frame_length([255; 4], 6), Err(Error::TooLarge { .. })));
         assert_eq!(frame_length(END_MARK, 6).unwrap(), None);
     }

@@ -1,14 +1,18 @@
-//! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own storage, and moves chunks by id.
+//! `/lote/data/1`: transfers content between members. It resolves URLs of the cluster's own
+//! storage, and moves chunks by id.
 //!
-//! The caller writes one [`Request`] frame at a time, or pipelines several; the other side answers each in order with one [`Response`]
-//! frame. Where a frame announces bytes they follow it raw. A chunk's bytes are preceded by its trailer (`chunks::seal`), whose unit hashes
-//! combine to the chunk's id, so every 64 KiB are verified as they arrive.
+//! The caller writes one [`Request`] frame at a time, or pipelines several; the other side answers
+//! each in order with one [`Response`] frame. Where a frame announces bytes they follow it raw. A
+//! chunk's bytes are preceded by its trailer (`chunks::seal`), whose unit hashes combine to the
+//! chunk's id, so every 64 KiB are verified as they arrive.
 //!
-//! Access control: a URL carries its own credentials, which are checked exactly as over HTTP. Any member that knows a chunk's id may fetch
-//! it; only the manifest reveals that 256-bit id. Only a coordinator may store chunks without a commit. A coordinator is served from the
-//! local store only, because it asks the other coordinators itself.
+//! Access control: a URL carries its own credentials, which are checked exactly as over HTTP. Any
+//! member that knows a chunk's id may fetch it; only the manifest reveals that 256-bit id. Only a
+//! coordinator may store chunks without a commit. A coordinator is served from the local store
+//! only, because it asks the other coordinators itself.
 //!
-//! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the conversation.
+//! Frames: length of four bytes, big-endian, then the codec's bytes; length 0 ends the
+//! conversation.
 
 use super::results::{ResultFacts, ResultKind, ResultTicket};
 use crate::content::{ChunkId, Manifest};
@@ -32,17 +36,24 @@ pub enum Request {
     List { url: String, prefix: String, from: String, max: u32 },
     /// Fetches a chunk.
     Chunk { id: ChunkId },
-    /// Asks which of these chunks the receiver stores. The stored chunks are then protected from garbage collection for a while.
+    /// Asks which of these chunks the receiver stores. The stored chunks are then protected from
+    /// garbage collection for a while.
     Have { ids: Vec<ChunkId> },
     /// Uploads a chunk; `length` raw bytes follow.
     Put { id: ChunkId, length: u32, trailer: Vec<u8> },
-    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the manifest must already be stored at the
-    /// receiver.
-    Commit { url: String, manifest: Manifest, headers: BlobHeaders, metadata: Vec<(String, String)> },
-    /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for coordinators: a worker's chunks become durable
-    /// with its `Commit`, which needs a signature.
+    /// Sets the content of the blob at this URL; needs the right to write. All chunks of the
+    /// manifest must already be stored at the receiver.
+    Commit {
+        url: String,
+        manifest: Manifest,
+        headers: BlobHeaders,
+        metadata: Vec<(String, String)>,
+    },
+    /// Makes durable the chunks that this stream has uploaded or found with `Have`. Only for
+    /// coordinators: a worker's chunks become durable with its `Commit`, which needs a signature.
     Keep,
-    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report of that attempt would be accepted.
+    /// Like `Commit`, for an output of one of the caller's attempts. Accepted only while a report
+    /// of that attempt would be accepted.
     Output {
         producer: Producer,
         url: String,
@@ -50,10 +61,12 @@ pub enum Request {
         headers: BlobHeaders,
         metadata: Vec<(String, String)>,
     },
-    /// Records in the cluster the archive of this attempt's changes to its job's folder snapshot; answered by `Kept`. `is_log` means that
-    /// the attempt still runs, and the archive holds the new lines of the attempt's output files. Since protocol 11.
+    /// Records in the cluster the archive of this attempt's changes to its job's folder snapshot;
+    /// answered by `Kept`. `is_log` means that the attempt still runs, and the archive holds the
+    /// new lines of the attempt's output files. Since protocol 11.
     Result { producer: Producer, manifest: Manifest, is_log: bool },
-    /// Like `Result`, also for rounds of `--sync`, and for an attempt that the cluster has given up. Since protocol 12, as the next two.
+    /// Like `Result`, also for rounds of `--sync`, and for an attempt that the cluster has given
+    /// up. Since protocol 12, as the next two.
     ResultWithFacts { ticket: ResultTicket, manifest: Manifest, facts: ResultFacts },
     /// Asks before an upload whether the job's owner has room for it; answered by `Kept`.
     ResultAnnounced { ticket: ResultTicket, bytes: u64 },
@@ -104,7 +117,8 @@ pub struct BlobHeaders {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// Why a request was refused; the stream stays usable, except after a `Put` whose bytes fail verification.
+/// Why a request was refused; the stream stays usable, except after a `Put` whose bytes fail
+/// verification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
     #[error("the URL is not one of this storage")]

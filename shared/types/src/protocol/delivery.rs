@@ -1,4 +1,5 @@
-//! What happened when results were written into the submitter's folder, and the sentences that tell the user.
+//! What happened when results were written into the submitter's folder, and the sentences that tell
+//! the user.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,13 +9,15 @@ use std::collections::BTreeMap;
 pub struct Delivery {
     pub written: Tally,
     pub removed: Tally,
-    /// Files that changed both in the task and in the user's folder, with the path where the task's versions were saved.
+    /// Files that changed both in the task and in the user's folder, with the path where the task's
+    /// versions were saved.
     pub conflicts: Tally,
     /// New files in the home folder, with the path where they were saved.
     pub from_home: Tally,
     /// Files that a task deleted, and that stay because they had changed in the folder.
     pub kept: Tally,
-    /// The environments that a task changed, and the folders of `--with` in which it deleted files. These changes are discarded.
+    /// The environments that a task changed, and the folders of `--with` in which it deleted files.
+    /// These changes are discarded.
     pub dropped: Tally,
     #[serde(default)]
     pub remarks: Remarks,
@@ -98,13 +101,19 @@ pub enum ResultDelay {
 impl ResultsReport {
     /// File names and reasons may have control characters.
     pub fn sentences(&self, job: &str) -> Vec<String> {
-        let mut sentences: Vec<String> = self.delay.iter().map(|delay| delay.sentence(job)).collect();
+        let mut sentences: Vec<String> =
+            self.delay.iter().map(|delay| delay.sentence(job)).collect();
         sentences.extend(self.differences.differences());
         if self.has_more {
-            sentences.push(format!("further tasks have such notes; `lote job pull {job}` counts all"));
+            sentences
+                .push(format!("further tasks have such notes; `lote job pull {job}` counts all"));
         }
         if self.needs_sync {
-            sentences.push("the job's files come back when a task ends; next time, `--sync PATTERN` or LOTE_SYNC saves checkpoints every minute".to_owned());
+            sentences.push(
+                "the job's files come back when a task ends; next time, `--sync PATTERN` or \
+                 LOTE_SYNC saves checkpoints every minute"
+                    .to_owned(),
+            );
         }
         sentences
     }
@@ -117,13 +126,18 @@ impl ResultDelay {
             ResultDelay::Unsent { host, reason } => {
                 format!("results wait on {host}, which keeps trying to store them: {reason}")
             }
-            ResultDelay::RoundsPaused { host, reason } => format!("--sync pauses on {host}: {reason}"),
+            ResultDelay::RoundsPaused { host, reason } => {
+                format!("--sync pauses on {host}: {reason}")
+            }
             ResultDelay::Failed { reason } => {
                 format!(
-                    "results wait, because they cannot be written: {reason}; mend that, or run `lote job pull {job} --to FOLDER`"
+                    "results wait, because they cannot be written: {reason}; mend that, or run \
+                     `lote job pull {job} --to FOLDER`"
                 )
             }
-            ResultDelay::CourierAway { host } => format!("results wait for the worker on {host}; {pull}"),
+            ResultDelay::CourierAway { host } => {
+                format!("results wait for the worker on {host}; {pull}")
+            }
             ResultDelay::NoCourier => {
                 format!("results wait, because no worker can write to the job's folder; {pull}")
             }
@@ -131,7 +145,10 @@ impl ResultDelay {
                 format!("results wait, because the cluster was restored from a backup; {pull}")
             }
             ResultDelay::Underway => {
-                format!("results are on their way to the job's folder; `lote job pull {job}` waits for them")
+                format!(
+                    "results are on their way to the job's folder; `lote job pull {job}` waits \
+                     for them"
+                )
             }
         }
     }
@@ -159,16 +176,20 @@ impl Delivery {
         written.into_iter().chain(removed).collect()
     }
 
-    /// Says how the outcome differs from a run in a shared folder. File names may have control characters.
+    /// Says how the outcome differs from a run in a shared folder. File names may have control
+    /// characters.
     pub fn differences(&self) -> Vec<String> {
         let mut sentences = Vec::new();
         if let Some(files) = self.conflicts.files() {
             sentences.push(format!(
-                "conflict: your folder has other versions than the job found, and those stay; for the job's versions see {files}"
+                "conflict: your folder has other versions than the job found, and those stay; for \
+                 the job's versions see {files}"
             ));
         }
         if let Some(files) = self.kept.files() {
-            sentences.push(format!("conflict: kept {files}, changed or in use here and deleted by the job"));
+            sentences.push(format!(
+                "conflict: kept {files}, changed or in use here and deleted by the job"
+            ));
         }
         if let Some(files) = self.from_home.files() {
             sentences.push(format!(
@@ -177,16 +198,19 @@ impl Delivery {
         }
         if let Tally(1.., path) = &self.dropped {
             sentences.push(format!(
-                "the job changed an environment, or deleted files of a --with folder, at {path}; such changes do not come back"
+                "the job changed an environment, or deleted files of a --with folder, at {path}; \
+                 such changes do not come back"
             ));
         }
 
         let remarks = self.remarks.0.iter();
-        sentences.extend(remarks.filter_map(|(remark, tally)| Some(remark.sentence(&tally.files()?))));
+        sentences
+            .extend(remarks.filter_map(|(remark, tally)| Some(remark.sentence(&tally.files()?))));
         sentences
     }
 
-    /// Whether a version was kept aside or in place against the task, or the task worked with an outdated file.
+    /// Whether a version was kept aside or in place against the task, or the task worked with an
+    /// outdated file.
     pub fn has_conflict(&self) -> bool {
         use Remark::{BeforeCrash, Blocked, ChangedMeanwhile, FromWith, Late, Superseded};
         let serious = [Superseded, BeforeCrash, Blocked, Late, FromWith, ChangedMeanwhile];
@@ -199,25 +223,49 @@ impl Remark {
     fn sentence(self, files: &str) -> String {
         match self {
             Remark::Superseded => {
-                format!("conflict: the job replaced an earlier run's files, which it never saw; for the older versions see {files}")
+                format!(
+                    "conflict: the job replaced an earlier run's files, which it never saw; for \
+                     the older versions see {files}"
+                )
             }
             Remark::BeforeCrash => {
-                format!("conflict: a run that crashed may have left half-written files; for the versions before that run see {files}")
+                format!(
+                    "conflict: a run that crashed may have left half-written files; for the \
+                     versions before that run see {files}"
+                )
             }
             Remark::Blocked => {
-                format!("conflict: files that are open for writing here, or that you may not write, stay; for the job's versions see {files}")
+                format!(
+                    "conflict: files that are open for writing here, or that you may not write, \
+                     stay; for the job's versions see {files}"
+                )
             }
-            Remark::Late => format!("conflict: a run's machine returned after the task had started again; for that run's files see {files}"),
-            Remark::FromWith => format!("conflict: the job wrote to a folder of --with, which stays as it is; see {files}"),
-            Remark::ChangedMeanwhile => format!("conflict: {files} changed after the submission, and the job used the older content"),
-            Remark::Duplicate => format!("several tasks wrote the same content to {files}; if they appended, the lines are there only once"),
+            Remark::Late => format!(
+                "conflict: a run's machine returned after the task had started again; for that \
+                 run's files see {files}"
+            ),
+            Remark::FromWith => format!(
+                "conflict: the job wrote to a folder of --with, which stays as it is; see {files}"
+            ),
+            Remark::ChangedMeanwhile => format!(
+                "conflict: {files} changed after the submission, and the job used the older \
+                 content"
+            ),
+            Remark::Duplicate => format!(
+                "several tasks wrote the same content to {files}; if they appended, the lines are \
+                 there only once"
+            ),
             Remark::HardLink => format!("the hard links of {files} are separate files now"),
-            Remark::Access => format!("the group, ACL or special mode bits that the job gave {files} did not come back"),
+            Remark::Access => format!(
+                "the group, ACL or special mode bits that the job gave {files} did not come back"
+            ),
             Remark::Special => format!("pipes, sockets and devices do not come back: {files}"),
-            Remark::Unreadable => format!("the worker could not read {files}, so the job's deletions were not applied either"),
-            Remark::NoRecord => {
-                "Lote could not use ~/.local/state/lote, and so took earlier jobs' files for your own; make that folder writable".to_owned()
-            }
+            Remark::Unreadable => format!(
+                "the worker could not read {files}, so the job's deletions were not applied either"
+            ),
+            Remark::NoRecord => "Lote could not use ~/.local/state/lote, and so took earlier \
+                                 jobs' files for your own; make that folder writable"
+                .to_owned(),
         }
     }
 }
@@ -235,7 +283,8 @@ impl Remarks {
 }
 
 impl Tally {
-    /// The maximum length of a recorded path. A longer path is shortened to its folder, to keep a stored [`Delivery`] small.
+    /// The maximum length of a recorded path. A longer path is shortened to its folder, to keep a
+    /// stored [`Delivery`] small.
     const PATH_MAX: usize = 200;
 
     pub fn note(&mut self, path: &[u8]) {
@@ -248,10 +297,11 @@ impl Tally {
         }
         let known = if self.0 == 0 { path } else { &self.1 };
         let mut length = 0;
-        let shared = known.split_inclusive('/').zip(path.split_inclusive('/')).take_while(|(one, other)| {
-            length += one.len();
-            one == other && length <= Tally::PATH_MAX
-        });
+        let shared =
+            known.split_inclusive('/').zip(path.split_inclusive('/')).take_while(|(one, other)| {
+                length += one.len();
+                one == other && length <= Tally::PATH_MAX
+            });
         *self = Tally(self.0.saturating_add(count), shared.map(|(part, _)| part).collect());
     }
 

@@ -1,15 +1,18 @@
-//! File, log and login requests that coordinators send to a host about one of its nodes, through a substream of the host's connection.
+//! File, log and login requests that coordinators send to a host about one of its nodes, through a
+//! substream of the host's connection.
 //!
-//! The caller writes one [`Request`] frame; the host answers with one [`Response`] frame, and for a read with the
-//! announced number of raw bytes after it. Paths are relative to the node's root, `/`-separated, and are checked
-//! again by the host: nothing outside the root is ever opened, links that leave it are not followed.
+//! The caller writes one [`Request`] frame; the host answers with one [`Response`] frame, and for a
+//! read with the announced number of raw bytes after it. Paths are relative to the node's root,
+//! `/`-separated, and are checked again by the host: nothing outside the root is ever opened, links
+//! that leave it are not followed.
 
 use super::folder;
 use crate::model::{AttemptRef, HostKey, LiveUse, NodeKey, SignalTarget, TaskKey, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Name of the host label that is set if users may log in to the host ([`Operation::Login`]). Its value is the SSH server's port.
+/// Name of the host label that is set if users may log in to the host ([`Operation::Login`]). Its
+/// value is the SSH server's port.
 pub const LOGINS_LABEL: &str = "lote.logins";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +33,8 @@ pub enum Operation {
         start: u64,
         end: Option<u64>,
     },
-    /// Lists the entries below the directory `path`, sorted by name and starting after `after`. Names are relative to `path`.
+    /// Lists the entries below the directory `path`, sorted by name and starting after `after`.
+    /// Names are relative to `path`.
     List {
         path: String,
         prefix: String,
@@ -42,7 +46,8 @@ pub enum Operation {
         path: String,
         recursive: bool,
     },
-    /// Uploads the logs that the node and its tasks wrote between `from` and `until`. Hosts of release 07d097f do not support this.
+    /// Uploads the logs that the node and its tasks wrote between `from` and `until`. Hosts of
+    /// release 07d097f do not support this.
     UploadLogs {
         /// URL of the destination container, including any signature that it needs.
         container: String,
@@ -53,7 +58,8 @@ pub enum Operation {
     },
     /// Adds, changes or removes a login. Sent only to hosts that have the label [`LOGINS_LABEL`].
     Login(Login),
-    /// Measures the current resource use of a task, which consists of these attempts on the node. Since protocol 11.
+    /// Measures the current resource use of a task, which consists of these attempts on the node.
+    /// Since protocol 11.
     Measure {
         task: TaskKey,
         attempts: Vec<AttemptRef>,
@@ -65,8 +71,8 @@ pub enum Operation {
         signal: u8,
         to: SignalTarget,
     },
-    /// A folder request. It is routed to this host and ignores the node, because the submitting machine may have no node. Since protocol
-    /// 11.
+    /// A folder request. It is routed to this host and ignores the node, because the submitting
+    /// machine may have no node. Since protocol 11.
     Folder(HostKey, folder::Request),
 }
 

@@ -1,4 +1,5 @@
-//! Requests from coordinators to a host about a user's folder. They travel as an [operation](super::files::Operation) on files.
+//! Requests from coordinators to a host about a user's folder. They travel as an
+//! [operation](super::files::Operation) on files.
 
 pub use super::delivery::{Delivery, Tally};
 
@@ -42,7 +43,8 @@ pub enum Response {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Sight {
-    /// The host sees the submitter's folder. `is_owner` means that the worker can act as the user who wrote the marker file.
+    /// The host sees the submitter's folder. `is_owner` means that the worker can act as the user
+    /// who wrote the marker file.
     Same {
         inode: u64,
         is_owner: bool,

@@ -1,15 +1,16 @@
 //! The messages of the session between a host and the leader (`ARCHITECTURE.md`, hosts and leases).
 //!
-//! The leader sends a host either *desired state* (the nodes to run) or numbered task *attempts*, whose numbers expose stale ones. So a
-//! lost message does no harm: after a reconnect both sides compare their lists of nodes and attempts. Where possible, messages carry totals
-//! rather than deltas: a [`HostMessage::Ask`] says how much work a node wants to hold in total.
+//! The leader sends a host either *desired state* (the nodes to run) or numbered task *attempts*,
+//! whose numbers expose stale ones. So a lost message does no harm: after a reconnect both sides
+//! compare their lists of nodes and attempts. Where possible, messages carry totals rather than
+//! deltas: a [`HostMessage::Ask`] says how much work a node wants to hold in total.
 
 use super::members::Member;
 use super::session::Resume;
 use crate::model::{
-    AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting, Grant,
-    HookReport, HostCapacity, HostCondition, HostKey, HostSurvey, IdleQuestion, IdleReport, MachineLoad,
-    NodeError, NodeKey, RebootOrder, StartTaskInfo, TaskKey, Timestamp,
+    AccountId, AttemptFacts, AttemptOutcome, AttemptRef, BootId, BootReport, EnvironmentSetting,
+    Grant, HookReport, HostCapacity, HostCondition, HostKey, HostSurvey, IdleQuestion, IdleReport,
+    MachineLoad, NodeError, NodeKey, RebootOrder, StartTaskInfo, TaskKey, Timestamp,
 };
 use crate::spec::{StartTask, TaskSpec};
 use crate::versions;
@@ -32,14 +33,16 @@ pub struct LeaderRedirect {
     pub term: u64,
     /// Peer id of the leader of that term; `None` while no leader is known.
     pub leader: Option<String>,
-    /// Every coordinator, with addresses, so that a host which knows only this coordinator can try the others.
+    /// Every coordinator, with addresses, so that a host which knows only this coordinator can try
+    /// the others.
     pub coordinators: Vec<Member>,
 }
 
 /// The leader's answer to [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Accepts the host when either side runs an older release. The session then uses the messages of [`versions::host`].
+    /// Accepts the host when either side runs an older release. The session then uses the messages
+    /// of [`versions::host`].
     WelcomeReleased(Box<versions::host::Welcome>),
     /// The host is refused; the text is a human-readable reason.
     Refused(String),
@@ -69,7 +72,8 @@ pub struct Hello {
 /// The leader's reply to an accepted [`Hello`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The leader's [`PROTOCOL`] version; 0 if the session uses the message format of older releases.
+    /// The leader's [`PROTOCOL`] version; 0 if the session uses the message format of older
+    /// releases.
     pub protocol: u32,
     pub host: HostKey,
     /// Length of a lease in milliseconds.
@@ -78,12 +82,14 @@ pub struct Welcome {
     pub now: Timestamp,
     /// The nodes that this host must have; the host wipes all other nodes.
     pub grants: Vec<NodeGrant>,
-    /// The attempts from the host's `Hello` that are still assigned to this host. The host kills all other attempts.
+    /// The attempts from the host's `Hello` that are still assigned to this host. The host kills
+    /// all other attempts.
     pub keep: Vec<AttemptRef>,
-    /// URL prefixes of the cluster's own storage, one per account, without a final slash. The host transfers URLs with
-    /// these prefixes over `protocol::data` to a coordinator.
+    /// URL prefixes of the cluster's own storage, one per account, without a final slash. The host
+    /// transfers URLs with these prefixes over `protocol::data` to a coordinator.
     pub storage_endpoints: Vec<String>,
-    /// The cluster's members, including the sender. The host saves the coordinators to disk, and accepts only these members as peers.
+    /// The cluster's members, including the sender. The host saves the coordinators to disk, and
+    /// accepts only these members as peers.
     pub members: Vec<Member>,
 }
 
@@ -123,7 +129,8 @@ pub struct TaskLaunch {
     pub wall_clock_ms: Option<u64>,
     /// Milliseconds the task directory is kept after completion; `None` = for ever.
     pub retention_ms: Option<u64>,
-    /// Whether a non-zero exit code is final, so that output files are uploaded (`task-execution.md` §7).
+    /// Whether a non-zero exit code is final, so that output files are uploaded
+    /// (`task-execution.md` §7).
     pub last_try: bool,
     pub part: Part,
     /// The machine resources granted to the task; empty if its job requests none.
@@ -131,29 +138,37 @@ pub struct TaskLaunch {
     pub spec: TaskSpec,
 }
 
-/// The part of a task that an attempt runs: the whole task, or one command of a multi-instance task.
+/// The part of a task that an attempt runs: the whole task, or one command of a multi-instance
+/// task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// The whole task; the usual case.
     Whole,
-    /// The coordination command on one node of a multi-instance task (`task-execution.md` §13). Once it has returned 0,
-    /// the host sends [`HostMessage::Coordinated`]; its background processes keep running until the attempt is ended.
+    /// The coordination command on one node of a multi-instance task (`task-execution.md` §13).
+    /// Once it has returned 0, the host sends [`HostMessage::Coordinated`]; its background
+    /// processes keep running until the attempt is ended.
     Coordination {
-        /// The key of the multi-instance task, which owns the task directory. It may differ from the attempt's key.
+        /// The key of the multi-instance task, which owns the task directory. It may differ from
+        /// the attempt's key.
         task: TaskKey,
-        /// The instance's number. Instance 0 is the primary, which runs the task's main command afterwards.
+        /// The instance's number. Instance 0 is the primary, which runs the task's main command
+        /// afterwards.
         number: u16,
-        /// The first `common` resource files go to the task's directory; the other files go to `wd`.
+        /// The first `common` resource files go to the task's directory; the other files go to
+        /// `wd`.
         common: u32,
     },
-    /// The main command of a multi-instance task. It runs on the primary, in the directory that the coordination attempt prepared.
+    /// The main command of a multi-instance task. It runs on the primary, in the directory that the
+    /// coordination attempt prepared.
     Application,
 }
 
-/// The version of the messages in this file. It goes up by one with each new message or field, which is only sent to a peer of at least
-/// that version. Hosts report their version in the label [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
+/// The version of the messages in this file. It goes up by one with each new message or field,
+/// which is only sent to a peer of at least that version. Hosts report their version in the label
+/// [`PROTOCOL_LABEL`], leaders in [`Welcome::protocol`].
 pub const PROTOCOL: u32 = 12;
-/// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do not have it.
+/// Name of the host label that holds the host's [`PROTOCOL`] version. Hosts of older releases do
+/// not have it.
 pub const PROTOCOL_LABEL: &str = "lote.protocol";
 
 /// A batch of tasks for one node. Data that the tasks share is included only once.
@@ -167,7 +182,8 @@ pub struct TaskChunk {
 /// Why an attempt is to be ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KillReason {
-    /// The cluster state no longer assigns this attempt to this node; the attempt's reports are dropped.
+    /// The cluster state no longer assigns this attempt to this node; the attempt's reports are
+    /// dropped.
     Fenced,
     /// A user, the job or an action on the node ended the attempt.
     Ended,
@@ -184,31 +200,40 @@ pub enum LeaderMessage {
     Run(TaskChunk),
     /// Run this node on the host.
     Grant(Box<NodeGrant>),
-    /// Remove this node: end its tasks, wipe its root directory, then send [`HostMessage::NodeGone`].
+    /// Remove this node: end its tasks, wipe its root directory, then send
+    /// [`HostMessage::NodeGone`].
     Revoke(NodeKey),
-    /// Return these attempts to the leader unless they have started; the host answers with [`HostMessage::Recalled`].
+    /// Return these attempts to the leader unless they have started; the host answers with
+    /// [`HostMessage::Recalled`].
     Recall { node: NodeKey, attempts: Vec<AttemptRef> },
     /// End this attempt's processes after a grace period, then report the attempt.
     Kill { node: NodeKey, attempt: AttemptRef, reason: KillReason },
-    /// The wall-clock limit of a running attempt changed. The limit is in milliseconds from the attempt's start.
+    /// The wall-clock limit of a running attempt changed. The limit is in milliseconds from the
+    /// attempt's start.
     WallClock { node: NodeKey, attempt: AttemptRef, wall_clock_ms: Option<u64> },
     /// Remove the directories of these tasks, because the tasks or their job were deleted.
     Clean { node: NodeKey, directories: Vec<TaskDirectory> },
-    /// The cluster's members or storage endpoints have changed; replaces the lists from the [`Welcome`].
+    /// The cluster's members or storage endpoints have changed; replaces the lists from the
+    /// [`Welcome`].
     Members { members: Vec<Member>, storage_endpoints: Vec<String> },
     /// The retention time or the last-try flag of a running attempt changed: see [`TaskLaunch`].
     Limits { node: NodeKey, attempt: AttemptRef, retention_ms: Option<u64>, last_try: bool },
     /// The answer to [`HostMessage::Kept`]: these tasks were deleted, so their directories can go.
     Forget { node: NodeKey, tasks: Vec<TaskKey> },
-    /// End this node's tasks and restart it, keeping its files and using the start task in `grant`; then send [`HostMessage::Rebooted`].
+    /// End this node's tasks and restart it, keeping its files and using the start task in `grant`;
+    /// then send [`HostMessage::Rebooted`].
     Reboot { grant: Box<NodeGrant>, asked: Timestamp },
-    /// The PEM certificate of the CA that signed the cluster's TLS certificates, so that tasks can trust the cluster's endpoints.
+    /// The PEM certificate of the CA that signed the cluster's TLS certificates, so that tasks can
+    /// trust the cluster's endpoints.
     Trust(String),
-    /// The answer to [`HostMessage::HaveJobsEnded`]: these jobs have ended, and their release tasks have run.
+    /// The answer to [`HostMessage::HaveJobsEnded`]: these jobs have ended, and their release tasks
+    /// have run.
     JobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
-    /// Like `JobsEnded`, but also says which of the jobs are from Slurm's commands. Since protocol 11.
+    /// Like `JobsEnded`, but also says which of the jobs are from Slurm's commands. Since
+    /// protocol 11.
     SlurmJobsEnded { node: NodeKey, jobs: Vec<SmolStr>, of_slurm: Vec<SmolStr> },
-    /// Look again at an attempt that was reported as idle, and answer with [`HostMessage::Idle`]. Since protocol 12.
+    /// Look again at an attempt that was reported as idle, and answer with [`HostMessage::Idle`].
+    /// Since protocol 12.
     ConfirmIdle { node: NodeKey, attempt: AttemptRef, question: IdleQuestion },
     /// Reboot the machine, which is drained and idle. Since protocol 12.
     RebootMachine(RebootOrder),
@@ -243,7 +268,8 @@ impl LeaderMessage {
 pub struct TaskDirectory {
     pub job_id: String,
     pub task_id: String,
-    /// The task that owns the directory. The directory is not removed if a later task of the same name now owns it.
+    /// The task that owns the directory. The directory is not removed if a later task of the same
+    /// name now owns it.
     pub task: TaskKey,
 }
 
@@ -251,7 +277,8 @@ pub struct TaskDirectory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptReport {
     pub attempt: AttemptRef,
-    /// When the attempt started, in cluster time. The state machine clamps it to between the assignment and the current time.
+    /// When the attempt started, in cluster time. The state machine clamps it to between the
+    /// assignment and the current time.
     pub started: Option<Timestamp>,
     /// `None` while the attempt still runs.
     pub end: Option<AttemptEnd>,
@@ -275,47 +302,61 @@ impl AttemptEnd {
 /// A message from a host to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostMessage {
-    /// Attempts that started or ended. A final report is kept by the host until it is acknowledged as durable.
+    /// Attempts that started or ended. A final report is kept by the host until it is acknowledged
+    /// as durable.
     Report { node: NodeKey, attempts: Vec<AttemptReport> },
-    /// Requests tasks. `slots` is the total for running and queued tasks: the node's slots plus a prefetch that depends on how long recent
-    /// tasks took. It is 0 until the node is ready.
+    /// Requests tasks. `slots` is the total for running and queued tasks: the node's slots plus a
+    /// prefetch that depends on how long recent tasks took. It is 0 until the node is ready.
     Ask { node: NodeKey, slots: u32 },
     /// These attempts were recalled before they started.
     Recalled { node: NodeKey, attempts: Vec<AttemptRef> },
     /// The node service came up or its readiness changed.
-    Node { node: NodeKey, phase: NodePhase, start_task: Option<Box<StartTaskInfo>>, errors: Vec<NodeError> },
+    Node {
+        node: NodeKey,
+        phase: NodePhase,
+        start_task: Option<Box<StartTaskInfo>>,
+        errors: Vec<NodeError>,
+    },
     /// A revoked node has been wiped.
     NodeGone { node: NodeKey },
     /// The coordination command of these attempts returned 0; its background processes are running.
     Coordinated { node: NodeKey, attempts: Vec<AttemptRef> },
-    /// Details of attempts, such as peak memory or container id. Details about an attempt's end are sent after the report of that end.
+    /// Details of attempts, such as peak memory or container id. Details about an attempt's end are
+    /// sent after the report of that end.
     Facts { node: NodeKey, attempts: Vec<(AttemptRef, AttemptFacts)> },
-    /// Lists the tasks whose directories the node still keeps, so that the leader can name the deleted ones. The node may have missed
-    /// deletions, and the cluster state records only the node of a task's latest attempt.
+    /// Lists the tasks whose directories the node still keeps, so that the leader can name the
+    /// deleted ones. The node may have missed deletions, and the cluster state records only the
+    /// node of a task's latest attempt.
     Kept { node: NodeKey, tasks: Vec<TaskKey> },
-    /// The node's old processes have all ended, and the node is restarting. `asked` identifies the [`LeaderMessage::Reboot`] that this
-    /// message answers.
+    /// The node's old processes have all ended, and the node is restarting. `asked` identifies the
+    /// [`LeaderMessage::Reboot`] that this message answers.
     Rebooted { node: NodeKey, asked: Timestamp },
     /// How much of the host's machine is in use; sent once a minute at most.
     Load(MachineLoad),
     /// Asks which of these jobs have ended, so that the node can pack their directories.
     HaveJobsEnded { node: NodeKey, jobs: Vec<SmolStr> },
-    /// A hook has failed, so the leader must drain the machine until an operator resumes it. Since protocol 11.
+    /// A hook has failed, so the leader must drain the machine until an operator resumes it. Since
+    /// protocol 11.
     Failed { reason: String },
-    /// The machine's condition. Sent after the [`Welcome`] message, when the condition changes, and once a minute. Since protocol 11.
+    /// The machine's condition. Sent after the [`Welcome`] message, when the condition changes, and
+    /// once a minute. Since protocol 11.
     Condition(HostCondition),
-    /// A result of the health check or a prolog. Since protocol 12; an older leader gets `Failed` instead.
+    /// A result of the health check or a prolog. Since protocol 12; an older leader gets `Failed`
+    /// instead.
     Hook(HookReport),
-    /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it. Since protocol 12.
+    /// Whether an attempt leaves its GPUs idle. Sent only if the attempt's assignment asks for it.
+    /// Since protocol 12.
     Idle { node: NodeKey, report: IdleReport },
-    /// The machine's boot, sent after the [`Welcome`] message and once a minute; or a failed reboot. Since protocol 12.
+    /// The machine's boot, sent after the [`Welcome`] message and once a minute; or a failed
+    /// reboot. Since protocol 12.
     Boot(BootReport),
     /// Sent at the same occasions as `Condition`. Since protocol 12.
     Survey(HostSurvey),
 }
 
 impl HostMessage {
-    /// Replaces the outcomes that older releases do not know; see [`AttemptOutcome::without_causes`].
+    /// Replaces the outcomes that older releases do not know; see
+    /// [`AttemptOutcome::without_causes`].
     #[must_use]
     pub fn without_causes(mut self) -> HostMessage {
         if let HostMessage::Report { attempts, .. } = &mut self {
@@ -327,7 +368,8 @@ impl HostMessage {
     }
 }
 
-/// A node's readiness as its host sees it; the node state that the API shows is derived from this and from the cluster state.
+/// A node's readiness as its host sees it; the node state that the API shows is derived from this
+/// and from the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodePhase {
     /// The node service is up and prepares the node.
@@ -351,8 +393,9 @@ pub enum Frame<M> {
     Ack { up_to: u64 },
     /// Sent by the leader in answer to a `Ping`.
     Lease(Lease),
-    /// Sent by the host every third of a lease; the leader answers with a [`Lease`]. A ping from the leader asks the
-    /// host to ping at once, so that the leader can distinguish a live host from a replaced host.
+    /// Sent by the host every third of a lease; the leader answers with a [`Lease`]. A ping from
+    /// the leader asks the host to ping at once, so that the leader can distinguish a live host
+    /// from a replaced host.
     Ping { sent_ms: u64 },
 }
 
@@ -360,7 +403,9 @@ impl<M> Frame<M> {
     /// Converts the frame's message, if it has one, with `convert`.
     pub fn map<N>(self, convert: impl FnOnce(M) -> N) -> Frame<N> {
         match self {
-            Frame::Message { number, message } => Frame::Message { number, message: convert(message) },
+            Frame::Message { number, message } => {
+                Frame::Message { number, message: convert(message) }
+            }
             Frame::Ack { up_to } => Frame::Ack { up_to },
             Frame::Lease(lease) => Frame::Lease(lease),
             Frame::Ping { sent_ms } => Frame::Ping { sent_ms },
@@ -371,8 +416,8 @@ impl<M> Frame<M> {
 /// A renewal of a host's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The host's clock reading, copied from its `Ping`. The lease ends at `sent_ms + lease_ms` on the host's clock, so network delay never
-    /// lengthens the lease.
+    /// The host's clock reading, copied from its `Ping`. The lease ends at `sent_ms + lease_ms` on
+    /// the host's clock, so network delay never lengthens the lease.
     pub sent_ms: u64,
     pub lease_ms: u64,
     /// Cluster time when this was sent.

@@ -1,6 +1,8 @@
-//! The facts about a task's result (its changes to a snapshot) that the result's tree does not hold. From cluster version 12 on.
+//! The facts about a task's result (its changes to a snapshot) that the result's tree does not
+//! hold. From cluster version 12 on.
 //!
-//! The facts travel beside the tree, so that workers and commands of release 7732dae can still read every tree.
+//! The facts travel beside the tree, so that workers and commands of release 7732dae can still read
+//! every tree.
 
 use super::delivery::Remarks;
 use crate::content::Manifest;
@@ -29,12 +31,14 @@ pub enum ResultKind {
     Crashed,
     /// The task had started again before the result was stored. Only a coordinator sets this kind.
     Late,
-    /// The last round of an attempt whose task went on without its result. Only a coordinator sets this kind.
+    /// The last round of an attempt whose task went on without its result. Only a coordinator sets
+    /// this kind.
     LastRound,
 }
 
 impl ResultKind {
-    /// Whether the tree is a round's, in which `log_from` marks the files that are only for watching.
+    /// Whether the tree is a round's, in which `log_from` marks the files that are only for
+    /// watching.
     pub fn is_round(self) -> bool {
         matches!(self, ResultKind::Round | ResultKind::LastRound)
     }
@@ -60,7 +64,8 @@ pub struct ResultFacts {
 /// One machine's part of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultAuthor {
-    /// When the job was submitted. The number alone does not order jobs, because one folder may be used with several clusters.
+    /// When the job was submitted. The number alone does not order jobs, because one folder may be
+    /// used with several clusters.
     pub submitted: Timestamp,
     pub job: JobKey,
     pub task: TaskId,
@@ -92,7 +97,8 @@ pub struct ResultOrigin {
     pub facts: ResultFacts,
 }
 
-/// The leader's proof that a host ran an attempt. With it, the host can store the result after the cluster has given the attempt up.
+/// The leader's proof that a host ran an attempt. With it, the host can store the result after the
+/// cluster has given the attempt up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultTicket {
     pub producer: Producer,
@@ -107,7 +113,8 @@ pub struct DeliveryTarget {
     pub job: JobId,
     /// The folder that has to lie at the path; `None` accepts any folder.
     pub identity: Option<FolderIdentity>,
-    /// The home folder that holds the record of earlier deliveries; `None` delivers without the record.
+    /// The home folder that holds the record of earlier deliveries; `None` delivers without the
+    /// record.
     pub home: Option<String>,
     /// The cluster's time.
     pub now: Timestamp,
@@ -117,7 +124,8 @@ pub struct DeliveryTarget {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryOrder {
     pub target: DeliveryTarget,
-    /// The id and the content of the folder's tree in the job's snapshot, while that tree is stored.
+    /// The id and the content of the folder's tree in the job's snapshot, while that tree is
+    /// stored.
     pub snapshot: Option<(String, Manifest)>,
     pub results: Vec<(ResultOrigin, Manifest)>,
 }

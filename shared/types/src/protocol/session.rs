@@ -1,5 +1,5 @@
-//! Messages that survive broken connections: numbered, acknowledged, resent; in both directions. Pure: no clock, no
-//! randomness, no I/O.
+//! Messages that survive broken connections: numbered, acknowledged, resent; in both directions.
+//! Pure: no clock, no randomness, no I/O.
 //!
 //! ```text
 //!   host                                              leader
@@ -11,18 +11,23 @@
 //!     │ Message 7, 8, 9 ─►     ◄─ Message 3    ◄─ Ack 8  │
 //! ```
 //!
-//! **Within one session** each message is delivered once and in order: unacknowledged messages are resent after a reconnect, duplicates are
-//! dropped, and a gap is an error, since streams keep order. A message is acknowledged when its effect is durable, not when it arrives
-//! ([`Inbox::durable`]); until then it is held by the receiving process, which is alive as long as the session is. One acknowledgement is
-//! sent for all messages that became durable within a short interval ([`Acks`]).
+//! **Within one session** each message is delivered once and in order: unacknowledged messages are
+//! resent after a reconnect, duplicates are dropped, and a gap is an error, since streams keep
+//! order. A message is acknowledged when its effect is durable, not when it arrives
+//! ([`Inbox::durable`]); until then it is held by the receiving process, which is alive as long as
+//! the session is. One acknowledgement is sent for all messages that became durable within a short
+//! interval ([`Acks`]).
 //!
-//! **When a side has lost its session state** (its process ended, or the leader changed), the session is over, and a new one with a new id
-//! begins with number 1 in both directions. Each side is handed back the messages that were not acknowledged; it may not know whether they
-//! had an effect, so it decides by the inventories of `Hello` and `Welcome` which of them to resend. Across sessions a message may thus
-//! have its effect twice, and must be harmless then: attempts and grants are fenced by their numbers.
+//! **When a side has lost its session state** (its process ended, or the leader changed), the
+//! session is over, and a new one with a new id begins with number 1 in both directions. Each side
+//! is handed back the messages that were not acknowledged; it may not know whether they had an
+//! effect, so it decides by the inventories of `Hello` and `Welcome` which of them to resend.
+//! Across sessions a message may thus have its effect twice, and must be harmless then: attempts
+//! and grants are fenced by their numbers.
 //!
-//! The accepting side picks a random id, and a session continues only if both sides hold the same id. An interrupted handshake leaves
-//! different ids, so the next handshake starts a new session instead of joining two unrelated states.
+//! The accepting side picks a random id, and a session continues only if both sides hold the same
+//! id. An interrupted handshake leaves different ids, so the next handshake starts a new session
+//! instead of joining two unrelated states.
 
 mod acks;
 mod inbox;
@@ -47,19 +52,21 @@ pub struct SessionId(pub u64);
 pub struct Resume {
     /// The id of the sender's current session, if any.
     pub session: Option<SessionId>,
-    /// The sender has made all messages up to this number durable. This repeats an acknowledgement that may have been lost.
+    /// The sender has made all messages up to this number durable. This repeats an acknowledgement
+    /// that may have been lost.
     pub durable: u64,
 }
 
 /// Whether a session continues or restarts on a new stream.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Resumed<M> {
-    /// The session continues. Send an acknowledgement of [`Inbox::durable_level`], which may have risen since it was put into the offer,
-    /// and then [`Outbox::unacked`] again, in order.
+    /// The session continues. Send an acknowledgement of [`Inbox::durable_level`], which may have
+    /// risen since it was put into the offer, and then [`Outbox::unacked`] again, in order.
     Continued,
     /// A new session began, with number 1 in both directions.
     Restarted {
-        /// The unacknowledged messages of the old session, in order. They are no longer in the outbox.
+        /// The unacknowledged messages of the old session, in order. They are no longer in the
+        /// outbox.
         unacknowledged: Vec<M>,
     },
 }
@@ -79,7 +86,8 @@ impl Default for Limits {
     }
 }
 
-/// The peer violated the protocol. The caller must close the stream; the next stream starts a new session.
+/// The peer violated the protocol. The caller must close the stream; the next stream starts a new
+/// session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("message {number} arrived where {expected} was expected")]
@@ -94,7 +102,8 @@ pub enum Error {
     NoSession,
 }
 
-/// One side's session state. It survives reconnects, and lives as long as the process or the leadership.
+/// One side's session state. It survives reconnects, and lives as long as the process or the
+/// leadership.
 #[derive(Debug)]
 pub struct Session<M> {
     id: Option<SessionId>,
@@ -104,7 +113,8 @@ pub struct Session<M> {
 }
 
 impl<M> Session<M> {
-    /// Creates the state without a session id. Messages may already be pushed; the first handshake returns them to the caller.
+    /// Creates the state without a session id. Messages may already be pushed; the first handshake
+    /// returns them to the caller.
     pub fn new(limits: Limits) -> Self {
         Self { id: None, limits, outbox: Outbox::new(limits), inbox: Inbox::new(limits) }
     }
@@ -118,9 +128,13 @@ impl<M> Session<M> {
         Resume { session: self.id, durable: self.inbox.durable_level() }
     }
 
-    /// Handles an offer on the accepting side: decides whether the session continues, and returns the answer to send. `fresh` is a newly
-    /// drawn id, used if a new session begins.
-    pub fn on_offer(&mut self, offer: Resume, fresh: SessionId) -> Result<(Resume, Resumed<M>), Error> {
+    /// Handles an offer on the accepting side: decides whether the session continues, and returns
+    /// the answer to send. `fresh` is a newly drawn id, used if a new session begins.
+    pub fn on_offer(
+        &mut self,
+        offer: Resume,
+        fresh: SessionId,
+    ) -> Result<(Resume, Resumed<M>), Error> {
         let resumed = if self.id.is_some() && offer.session == self.id {
             self.go_on(offer.durable)?
         } else {
@@ -141,7 +155,8 @@ impl<M> Session<M> {
         }
     }
 
-    /// Ends the session from this side, for example after an [`Error`] of the inbox or outbox. The next stream starts a new session.
+    /// Ends the session from this side, for example after an [`Error`] of the inbox or outbox. The
+    /// next stream starts a new session.
     pub fn give_up(&mut self) {
         self.id = None;
     }

@@ -1,8 +1,8 @@
 //! `/lote/storage/1`: requests between coordinators about the chunks they keep.
 //!
-//! The caller writes one [`Request`] frame at a time; each is answered with one [`Response`]. Asking changes nothing: unlike
-//! `data::Request::Have`, it does not protect a chunk from garbage collection. Message formats must not change; add enum variants only at
-//! the end.
+//! The caller writes one [`Request`] frame at a time; each is answered with one [`Response`].
+//! Asking changes nothing: unlike `data::Request::Have`, it does not protect a chunk from garbage
+//! collection. Message formats must not change; add enum variants only at the end.
 
 use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,8 @@ pub enum Request {
     Status,
     /// Starts this maintenance work now.
     Begin(Work),
-    /// Suspends garbage collection for ten minutes, because a backup is reading content that may have lost its references.
+    /// Suspends garbage collection for ten minutes, because a backup is reading content that may
+    /// have lost its references.
     Defer,
     /// Asks how long the receiver's oldest write has been open.
     OldestHold,
@@ -76,11 +77,13 @@ pub struct Status {
     pub collected: u64,
     /// The total size of the `collected` chunks.
     pub collected_bytes: u64,
-    /// The number of references from files to chunks in the last repair scan. A shared chunk counts once per reference.
+    /// The number of references from files to chunks in the last repair scan. A shared chunk counts
+    /// once per reference.
     pub references: u64,
     /// The number of sampled references to chunks.
     pub sampled: u64,
-    /// The number of distinct chunks in the sample. `sampled` divided by this number is the deduplication ratio.
+    /// The number of distinct chunks in the sample. `sampled` divided by this number is the
+    /// deduplication ratio.
     pub sampled_distinct: u64,
     /// The number of under-replicated chunks in the last repair scan.
     pub under_replicated: u64,

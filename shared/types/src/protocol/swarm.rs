@@ -1,10 +1,11 @@
 //! `/lote/swarm/1`: peer-to-peer distribution of content between hosts.
 //!
-//! The first request selects one of two kinds of stream. On the first kind, a host asks a coordinator for one file ([`Request::Want`]) and
-//! gets a list of sources, best first; it then reports its progress and failed sources, and gets new lists. On the second kind, it asks any
-//! holder, host or coordinator, for chunks by id ([`Request::Pull`]), several ahead; they are answered in order. A holder that is still
-//! receiving a chunk passes on each unit as it has verified it, and sends a keep-alive every [`MARK_EVERY`] while it has nothing to pass
-//! on.
+//! The first request selects one of two kinds of stream. On the first kind, a host asks a
+//! coordinator for one file ([`Request::Want`]) and gets a list of sources, best first; it then
+//! reports its progress and failed sources, and gets new lists. On the second kind, it asks any
+//! holder, host or coordinator, for chunks by id ([`Request::Pull`]), several ahead; they are
+//! answered in order. A holder that is still receiving a chunk passes on each unit as it has
+//! verified it, and sends a keep-alive every [`MARK_EVERY`] while it has nothing to pass on.
 //!
 //! ```text
 //!  Pull ─►  [Waiting …] Chunk { length, trailer }  then for each unit of 64 KiB: [0 …] 1 and its bytes
@@ -16,9 +17,11 @@ use crate::content::ChunkId;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The minimum size for peer-to-peer transfer. Smaller files come straight from the coordinator, singly or in bundles.
+/// The minimum size for peer-to-peer transfer. Smaller files come straight from the coordinator,
+/// singly or in bundles.
 pub const LEAST: u64 = 256 * 1024;
-/// While a source has no data ready, it tells the downloading host at this interval to keep waiting.
+/// While a source has no data ready, it tells the downloading host at this interval to keep
+/// waiting.
 pub const MARK_EVERY: Duration = Duration::from_millis(200);
 /// The marker byte that precedes a unit's bytes.
 pub const UNIT_FOLLOWS: u8 = 1;
@@ -33,7 +36,8 @@ pub const ADDRESS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The host needs this content and holds `have` bytes of it; it can be reached at these multiaddresses.
+    /// The host needs this content and holds `have` bytes of it; it can be reached at these
+    /// multiaddresses.
     Want { content: ChunkId, length: u64, have: u64, addresses: Vec<String> },
     /// Reports how many bytes the host has by now. Gets no answer.
     Progress { have: u64 },

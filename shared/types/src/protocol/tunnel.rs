@@ -1,7 +1,8 @@
-//! Bytes to and from a task, through a substream of its host's connection: the task's terminal, a new process in it, or a port of its machine.
+//! Bytes to and from a task, through a substream of its host's connection: the task's terminal, a
+//! new process in it, or a port of its machine.
 //!
-//! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After [`Answer::Open`] both write [`Frame`]s.
-//! The host sends an end mark when it has no more data.
+//! The caller writes one [`Request`] frame, and the host answers with one [`Answer`] frame. After
+//! [`Answer::Open`] both write [`Frame`]s. The host sends an end mark when it has no more data.
 
 use crate::model::{AttemptRef, NodeKey, TerminalSize};
 use serde::{Deserialize, Serialize};
@@ -20,18 +21,21 @@ pub struct Request {
 pub enum To {
     Terminal {
         size: TerminalSize,
-        /// The byte offset from which to send the terminal's output; `None`: start with its current screen.
+        /// The byte offset from which to send the terminal's output; `None`: start with its current
+        /// screen.
         after: Option<u64>,
     },
     /// A TCP port of the machine's own address.
     Port(u16),
-    /// A new process in a job from Slurm's commands, which starts a step for `srun --jobid`. Since protocol 11.
+    /// A new process in a job from Slurm's commands, which starts a step for `srun --jobid`. Since
+    /// protocol 11.
     Guest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The tunnel is open. `from` is the offset of the following bytes in the terminal's output; 0 for a port.
+    /// The tunnel is open. `from` is the offset of the following bytes in the terminal's output; 0
+    /// for a port.
     Open { from: u64 },
     /// The request is refused; the text is a human-readable reason.
     Refused(String),
@@ -43,8 +47,8 @@ pub enum Frame {
     Size(TerminalSize),
     /// A half-close: the caller has finished writing, but still reads.
     End,
-    /// Acknowledges that this many bytes of terminal output were shown. Unacknowledged output may be requested again, so the terminal
-    /// blocks before too much of it accumulates.
+    /// Acknowledges that this many bytes of terminal output were shown. Unacknowledged output may
+    /// be requested again, so the terminal blocks before too much of it accumulates.
     Seen(u64),
 }
 
@@ -57,7 +61,8 @@ mod tests {
     /// The encoding must not change, because members of different builds talk to each other.
     #[test]
     fn the_messages_keep_their_form() {
-        let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex =
+            |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let size = TerminalSize { rows: 24, columns: 80 };
         let request = |to| Request {
             node: NodeKey(1),
@@ -69,8 +74,11 @@ mod tests {
             hex(codec::encode(1, &request(To::Port(8888))).unwrap()),
             hex(codec::encode(1, &Answer::Open { from: 5 }).unwrap()),
             hex(codec::encode(1, &Answer::Refused("x".into())).unwrap()),
-            hex(codec::encode(1, &[Frame::Bytes(vec![7]), Frame::Size(size), Frame::End, Frame::Seen(9)])
-                .unwrap()),
+            hex(codec::encode(
+                1,
+                &[Frame::Bytes(vec![7]), Frame::Size(size), Frame::End, Frame::Seen(9)],
+            )
+            .unwrap()),
         ];
         let expected = [
             "01010102030018500104",

@@ -1,4 +1,5 @@
-//! Snapshots of a job's folder, for machines that cannot access the original (`docs/folder.md`). From cluster version 11 on.
+//! Snapshots of a job's folder, for machines that cannot access the original (`docs/folder.md`).
+//! From cluster version 11 on.
 
 use super::is_default;
 use crate::content::Manifest;
@@ -10,7 +11,8 @@ use std::path::{Component, Path};
 /// The failure code of an attempt whose changed files could not be stored.
 pub const NOT_STORED: &str = "FileUploadMiscError";
 
-/// The host label that says whether tasks can mount snapshots: empty if they can, or else the reason.
+/// The host label that says whether tasks can mount snapshots: empty if they can, or else the
+/// reason.
 pub const MOUNTS_LABEL: &str = "lote.mounts";
 /// The environment variable that is set for a task that runs in a snapshot.
 pub const SNAPSHOT_VARIABLE: &str = "LOTE_SNAPSHOT";
@@ -25,7 +27,8 @@ const SYSTEM_FOLDERS: [&str; 12] =
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Snapshot {
-    /// The folder in which the tasks run. Only changes to this folder are copied back to the submitter's folder.
+    /// The folder in which the tasks run. Only changes to this folder are copied back to the
+    /// submitter's folder.
     pub folder: SentTree,
     /// The additional trees: software environments, and the folders given with `--with`.
     #[serde(skip_serializing_if = "is_default")]
@@ -37,19 +40,22 @@ pub struct Snapshot {
     pub after: Vec<Awaited>,
     /// The submitter's home folder.
     pub home: Option<String>,
-    /// The worker on the submitting machine, which copies the results into the submitter's folder. If `None`, the user fetches them with
-    /// `lote job pull`.
+    /// The worker on the submitting machine, which copies the results into the submitter's folder.
+    /// If `None`, the user fetches them with `lote job pull`.
     pub courier: Option<HostKey>,
     /// The system's interpreters that the environments use.
     #[serde(skip_serializing_if = "is_default")]
     pub interpreters: Vec<String>,
     /// The version of the C library for which the environments were built.
     pub libc: Option<(u32, u32)>,
-    /// The storage container that holds the sent folders. The coordinator sets this field, and ignores its value in a request.
+    /// The storage container that holds the sent folders. The coordinator sets this field, and
+    /// ignores its value in a request.
     pub container: String,
-    /// The submitting user, as confirmed by a worker's signature. The coordinator sets this field, and ignores its value in a request.
+    /// The submitting user, as confirmed by a worker's signature. The coordinator sets this field,
+    /// and ignores its value in a request.
     pub person: Option<Person>,
-    /// Tells the submitter's folder from another one that lies at its path later. From cluster version 12 on.
+    /// Tells the submitter's folder from another one that lies at its path later. From cluster
+    /// version 12 on.
     #[serde(skip_serializing_if = "is_default")]
     pub identity: Option<FolderIdentity>,
     /// The patterns of `--sync`. From cluster version 12 on.
@@ -112,7 +118,8 @@ pub struct Contents {
     pub delivered: Vec<(ResultOrigin, Manifest)>,
 }
 
-/// Identifies the submitter's folder, so that a host that was not checked at submission can distinguish the folder from a copy.
+/// Identifies the submitter's folder, so that a host that was not checked at submission can
+/// distinguish the folder from a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SameFolder {
     pub inode: u64,
@@ -124,7 +131,10 @@ impl SameFolder {
     pub fn new(inode: u64, mut hosts: Vec<HostKey>) -> SameFolder {
         hosts.sort_unstable();
         let ranges = hosts.chunk_by(|one, next| one.0.checked_add(1) == Some(next.0));
-        SameFolder { inode, seen_by: ranges.map(|range| (range[0], range[range.len() - 1])).collect() }
+        SameFolder {
+            inode,
+            seen_by: ranges.map(|range| (range[0], range[range.len() - 1])).collect(),
+        }
     }
 
     pub fn is_seen_by(&self, host: HostKey) -> bool {
@@ -132,12 +142,15 @@ impl SameFolder {
     }
 }
 
-/// Whether a folder may be sent with a job: its path must be absolute and outside the system's folders.
+/// Whether a folder may be sent with a job: its path must be absolute and outside the system's
+/// folders.
 pub fn may_travel(path: &Path) -> bool {
     let mut parts = path.components();
     parts.next() == Some(Component::RootDir)
         && parts.clone().all(|part| matches!(part, Component::Normal(_)))
-        && parts.next().is_some_and(|first| SYSTEM_FOLDERS.iter().all(|name| first.as_os_str() != *name))
+        && parts
+            .next()
+            .is_some_and(|first| SYSTEM_FOLDERS.iter().all(|name| first.as_os_str() != *name))
 }
 
 impl Snapshot {
@@ -149,19 +162,23 @@ impl Snapshot {
     pub fn check(&self) -> Result<(), String> {
         if self.others.len() >= TREES_MAX || self.after.len() > AWAITED_MAX {
             return Err(format!(
-                "a job takes at most {TREES_MAX} folders along, and the results of {AWAITED_MAX} jobs"
+                "a job takes at most {TREES_MAX} folders along, and the results of {AWAITED_MAX} \
+                 jobs"
             ));
         }
         if self.sync.len() > SYNC_PATTERNS_MAX
             || self.sync.iter().any(|pattern| pattern.len() > SYNC_PATTERN_BYTES_MAX)
         {
             return Err(format!(
-                "--sync takes at most {SYNC_PATTERNS_MAX} patterns of {SYNC_PATTERN_BYTES_MAX} bytes"
+                "--sync takes at most {SYNC_PATTERNS_MAX} patterns of {SYNC_PATTERN_BYTES_MAX} \
+                 bytes"
             ));
         }
         let mut paths = self.trees().map(|tree| &tree.path).chain(&self.home);
         match paths.find(|path| !may_travel(Path::new(path))) {
-            Some(path) => Err(format!("`{path}` must be an absolute path outside the system's folders")),
+            Some(path) => {
+                Err(format!("`{path}` must be an absolute path outside the system's folders"))
+            }
             None => Ok(()),
         }
     }

@@ -1,11 +1,12 @@
-//! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9, `task-execution.md` §11, §12).
+//! The specification of a job, as the user submits it (`jobs-and-tasks.md` §2, §8, §9,
+//! `task-execution.md` §11, §12).
 
 use super::folder::Snapshot;
 use super::slurm::Order;
 use super::{PoolSpec, StartConditions, TaskSpec, is_default};
 use crate::model::{
-    AllTasksAction, Demand, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey, MetadataItem,
-    Others, Owner, PoolId, Span, TaskConstraints, TaskFailureAction,
+    AllTasksAction, Demand, EnvironmentSetting, FaultRules, JobConstraints, JobId, JobKey,
+    MetadataItem, Others, Owner, PoolId, Span, TaskConstraints, TaskFailureAction,
 };
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,8 @@ pub struct JobSpec {
     pub id: JobId,
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// The pool that runs the job. With an auto pool, this is a placeholder until the job is created.
+    /// The pool that runs the job. With an auto pool, this is a placeholder until the job is
+    /// created.
     pub pool: PoolId,
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_pool: Option<Box<AutoPool>>,
@@ -35,7 +37,8 @@ pub struct JobSpec {
     /// The cores, memory, GPUs and limits that each of the job's tasks asks for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
-    /// The job's tasks run only on workers with at least this version of the hosts' protocol. From cluster version 11 on.
+    /// The job's tasks run only on workers with at least this version of the hosts' protocol. From
+    /// cluster version 11 on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_protocol: u32,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -44,7 +47,8 @@ pub struct JobSpec {
     pub preparation: Option<Box<PreparationTask>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub release: Option<Box<ReleaseTask>>,
-    /// Only in the template of a schedule: the template of the job that reports each job's end. Since cluster version 12.
+    /// Only in the template of a schedule: the template of the job that reports each job's end.
+    /// Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub notification: Option<Box<JobSpec>>,
     /// Environment variables for all tasks of the job (`commonEnvironmentSettings`).
@@ -52,34 +56,42 @@ pub struct JobSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
-    /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster version 11.
+    /// The conditions that still keep the job, or some of its tasks, from starting. Since cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Box<StartConditions>>,
-    /// The original job, if this job is a retry. A retry counts as a part of the original job. Since cluster version 11.
+    /// The original job, if this job is a retry. A retry counts as a part of the original job.
+    /// Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry_of: Option<JobKey>,
-    /// Whether this run was submitted with `--resume`. If so, its specs are new instead of copied from the earlier run.
+    /// Whether this run was submitted with `--resume`. If so, its specs are new instead of copied
+    /// from the earlier run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_resumed: bool,
-    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since cluster version 11.
+    /// The options of a job from Slurm's commands; read them with [`JobSpec::slurm_order`]. Since
+    /// cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
-    /// The snapshot of the job's folder, if the folder is sent with the job. Since cluster version 11.
+    /// The snapshot of the job's folder, if the folder is sent with the job. Since cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
-    /// Whether the job's submitter is still adding tasks. If so, no task starts yet. Since cluster version 11.
+    /// Whether the job's submitter is still adding tasks. If so, no task starts yet. Since cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
-    /// Whether a person waits for the job at a terminal. Such a job goes first among its owner's jobs. Since cluster version 12.
+    /// Whether a person waits for the job at a terminal. Such a job goes first among its owner's
+    /// jobs. Since cluster version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_interactive: bool,
-    /// Whether an operator has exempted the job from its pool's rule for idle GPUs. Since cluster version 12.
+    /// Whether an operator has exempted the job from its pool's rule for idle GPUs. Since cluster
+    /// version 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub may_idle: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: FaultRules,
-    /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it with [`JobSpec::owner`]. Since cluster
-    /// version 11.
+    /// The owner's user id, if an earlier user had the same name ([`Owner::later_id`]). Read it
+    /// with [`JobSpec::owner`]. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub later_owner_id: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -185,7 +197,8 @@ pub struct ManagerTask {
 pub struct PreparationTask {
     pub spec: TaskSpec,
     pub constraints: TaskConstraints,
-    /// Whether the job's tasks wait for the preparation task to succeed. If it fails, they run on other nodes.
+    /// Whether the job's tasks wait for the preparation task to succeed. If it fails, they run on
+    /// other nodes.
     pub wait_for_success: bool,
     /// Whether a preparation task that succeeded runs again after the node reboots.
     pub rerun_on_reboot: bool,

@@ -1,10 +1,11 @@
-//! Patches of specs. Each field of a patch that is `Some` replaces the spec's field of the same name.
+//! Patches of specs. Each field of a patch that is `Some` replaces the spec's field of the same
+//! name.
 
 use super::slurm::Order;
 use super::{AutoPool, JobSpec, PoolSpec, ScheduleSpec, StartTask, is_default};
 use crate::model::{
-    AllTasksAction, Demand, FaultRules, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem, Others,
-    PackageReference, PoolId, PoolRules, Recurrence,
+    AllTasksAction, Demand, FaultRules, FillType, IfCutOff, JobConstraints, JobOrder, MetadataItem,
+    Others, PackageReference, PoolId, PoolRules, Recurrence,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -49,7 +50,11 @@ pub struct PoolRulesPatch {
     pub default_time_s: Option<Option<u32>>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
     pub max_time_s: Option<Option<u32>>,
-    #[serde(rename = "memoryPerCoreMiB", skip_serializing_if = "is_default", deserialize_with = "present")]
+    #[serde(
+        rename = "memoryPerCoreMiB",
+        skip_serializing_if = "is_default",
+        deserialize_with = "present"
+    )]
     pub memory_per_core_mib: Option<Option<u64>>,
     #[serde(skip_serializing_if = "is_default", deserialize_with = "present")]
     pub keep_cores_per_gpu: Option<Option<u32>>,
@@ -79,7 +84,8 @@ impl PoolRulesPatch {
     }
 }
 
-/// The changes to a job from `PATCH /jobs/{id}`. A PUT is parsed as a patch with defaults for all omitted properties.
+/// The changes to a job from `PATCH /jobs/{id}`. A PUT is parsed as a patch with defaults for all
+/// omitted properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "camelCase")]
 pub struct JobPatch {
@@ -99,7 +105,8 @@ pub struct JobPatch {
     pub constraints: Option<JobConstraints>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub pool: Option<PoolId>,
-    /// The job's auto pool. Clients send all of it except the passwords, but only `keep_alive` is applied.
+    /// The job's auto pool. Clients send all of it except the passwords, but only `keep_alive` is
+    /// applied.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_pool: Option<Box<AutoPool>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -112,7 +119,8 @@ pub struct JobPatch {
     /// The new display name. Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
-    /// The new resource request. Allowed only while no task of the job is on a node. Since cluster version 11.
+    /// The new resource request. Allowed only while no task of the job is on a node. Since cluster
+    /// version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Box<Demand>>,
     /// Raw JSON properties, merged into the job's properties: see [`Others::merge`].
@@ -121,7 +129,8 @@ pub struct JobPatch {
 }
 stored_as_text!(JobPatch);
 
-/// The changes to a schedule from `PATCH /jobschedules/{id}`. A PUT is parsed as a patch with defaults for all omitted properties.
+/// The changes to a schedule from `PATCH /jobschedules/{id}`. A PUT is parsed as a patch with
+/// defaults for all omitted properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "camelCase")]
 pub struct SchedulePatch {
@@ -153,7 +162,8 @@ impl PoolRules {
 impl JobSpec {
     #[must_use]
     pub fn patched(&self, patch: &JobPatch) -> JobSpec {
-        let mut spec = replace_members(self, &JobPatch { others: None, auto_pool: None, ..patch.clone() });
+        let mut spec =
+            replace_members(self, &JobPatch { others: None, auto_pool: None, ..patch.clone() });
         patch.others.iter().for_each(|others| spec.others.merge(others));
         if let (Some(own), Some(sent)) = (&mut spec.auto_pool, &patch.auto_pool) {
             own.keep_alive = sent.keep_alive;
@@ -169,7 +179,8 @@ impl ScheduleSpec {
     }
 }
 
-/// Returns `spec` with the patch's fields applied. Fields are matched by JSON name, so a new field needs no code here.
+/// Returns `spec` with the patch's fields applied. Fields are matched by JSON name, so a new field
+/// needs no code here.
 fn replace_members<S: Clone + Serialize + DeserializeOwned>(spec: &S, patch: &impl Serialize) -> S {
     let patched = match (serde_json::to_value(spec), serde_json::to_value(patch)) {
         (Ok(Value::Object(mut members)), Ok(Value::Object(changes))) => {
@@ -183,6 +194,8 @@ fn replace_members<S: Clone + Serialize + DeserializeOwned>(spec: &S, patch: &im
 }
 
 /// Deserialises `null` as `Some(None)`; only an absent property becomes `None`.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }

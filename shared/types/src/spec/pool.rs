@@ -2,8 +2,8 @@
 
 use super::is_default;
 use crate::model::{
-    Container, EnvironmentSetting, FillType, JobOrder, MetadataItem, Others, PackageReference, PoolId,
-    PoolRules, Registry, ResourceFile, Span, UserIdentity,
+    Container, EnvironmentSetting, FillType, JobOrder, MetadataItem, Others, PackageReference,
+    PoolId, PoolRules, Registry, ResourceFile, Span, UserIdentity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,8 @@ pub struct PoolSpec {
     pub target_dedicated: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_low_priority: u32,
-    /// The autoscale settings, used only to create the pool. Afterwards the pool's scaling record holds the formula and its results.
+    /// The autoscale settings, used only to create the pool. Afterwards the pool's scaling record
+    /// holds the formula and its results.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_scale: Option<AutoScale>,
     pub resize_timeout: Span,
@@ -44,7 +45,8 @@ pub struct PoolSpec {
     pub registries: Vec<Registry>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub metadata: Vec<MetadataItem>,
-    /// Properties stored as raw JSON: `userAccounts`, `mountConfiguration`, and those that only apply in a cloud.
+    /// Properties stored as raw JSON: `userAccounts`, `mountConfiguration`, and those that only
+    /// apply in a cloud.
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }

@@ -1,7 +1,8 @@
-//! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script, umask, limits and output files.
+//! How the process of a task starts, if `lote` or `sbatch` submitted the task: its folder, script,
+//! umask, limits and output files.
 //!
-//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the same
-//! ([`crate::versions::process`]).
+//! From cluster version 11 on. Workers and keepers of older releases get a shell line that does the
+//! same ([`crate::versions::process`]).
 
 use super::folder::SameFolder;
 use super::is_default;
@@ -20,7 +21,8 @@ pub const SCRIPT_FILE: &str = "lote-script";
 pub const INPUT_FILE: &str = "lote-stdin";
 /// The file in the task's working directory that holds the hashes of all other files.
 pub const SUMS_FILE: &str = "lote-sums";
-/// The archive of the files from `--folder`. A separately sent file overrides the archived file of the same name.
+/// The archive of the files from `--folder`. A separately sent file overrides the archived file of
+/// the same name.
 pub const TREE_FILE: &str = ".lote-tree";
 /// The first version of the hosts' protocol whose workers read a [`Process`].
 pub const PROCESS_PROTOCOL: u32 = 11;
@@ -34,7 +36,8 @@ pub struct Process {
     /// The absolute path at which the command runs; `None`: the task's working directory.
     #[serde(skip_serializing_if = "is_default")]
     pub folder: Option<String>,
-    /// Lets the worker check that `folder` is the submitter's folder. The leader omits it for hosts that were checked at submission.
+    /// Lets the worker check that `folder` is the submitter's folder. The leader omits it for hosts
+    /// that were checked at submission.
     #[serde(skip_serializing_if = "is_default")]
     pub same_folder: Option<SameFolder>,
     #[serde(skip_serializing_if = "is_default")]
@@ -42,7 +45,8 @@ pub struct Process {
     /// The content of [`Start::file`]; `None` if that file is one of the task's resource files.
     #[serde(skip_serializing_if = "is_default")]
     pub text: Option<String>,
-    /// The hashes with which a task that runs as its submitter checks that its resource files have not changed since they were sent.
+    /// The hashes with which a task that runs as its submitter checks that its resource files have
+    /// not changed since they were sent.
     #[serde(skip_serializing_if = "is_default")]
     pub sums: Option<FileSums>,
     /// Whether the task's resource files include [`TREE_FILE`], which the worker unpacks.
@@ -50,22 +54,28 @@ pub struct Process {
     pub has_tree: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub umask: Option<u32>,
-    /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's hard limits cap them.
+    /// Soft resource limits in the kernel's units; a value of `None` is unlimited. The machine's
+    /// hard limits cap them.
     #[serde(skip_serializing_if = "is_default")]
     pub limits: BTreeMap<Limit, Option<u64>>,
-    /// The user's files to which the output is redirected. With [`Process::slurm`] the paths have Slurm's patterns, and may be relative.
+    /// The user's files to which the output is redirected. With [`Process::slurm`] the paths have
+    /// Slurm's patterns, and may be relative.
     #[serde(skip_serializing_if = "is_default")]
     pub output: Option<OutputTo>,
-    /// Exported shell functions. They are apart from the other variables because `sh` drops variables with such names.
+    /// Exported shell functions. They are apart from the other variables because `sh` drops
+    /// variables with such names.
     #[serde(skip_serializing_if = "is_default")]
     pub functions: Vec<EnvironmentSetting>,
-    /// Whether to unset `TMPDIR` if the machine lacks that folder, which may exist only in the submitter's login session.
+    /// Whether to unset `TMPDIR` if the machine lacks that folder, which may exist only in the
+    /// submitter's login session.
     #[serde(skip_serializing_if = "is_default")]
     pub checks_tmpdir: bool,
-    /// Whether to send the task's warning signal before a requeue too, so that a preemptible task can save its work.
+    /// Whether to send the task's warning signal before a requeue too, so that a preemptible task
+    /// can save its work.
     #[serde(skip_serializing_if = "is_default")]
     pub warns_of_requeue: bool,
-    /// The Slurm options of a script from `sbatch`, `srun` or `salloc`. The script then starts with Slurm's environment variables.
+    /// The Slurm options of a script from `sbatch`, `srun` or `salloc`. The script then starts with
+    /// Slurm's environment variables.
     #[serde(skip_serializing_if = "is_default")]
     pub slurm: Option<Box<Order>>,
     /// Set for a notification task: the array whose result the task's worker reports by mail.
@@ -73,8 +83,8 @@ pub struct Process {
     pub mails_about: Option<Box<Order>>,
 }
 
-/// The kind of program that the task's command line starts. For a script, the first word is only its name, and the other words are its
-/// arguments.
+/// The kind of program that the task's command line starts. For a script, the first word is only
+/// its name, and the other words are its arguments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Start {
@@ -145,10 +155,12 @@ impl Limit {
 }
 
 impl Process {
-    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for workers of older releases.
+    /// Maximum length of [`Process::text`] in bytes. It has to fit into one variable for workers of
+    /// older releases.
     pub const TEXT_MAX: usize = 100_000;
 
-    /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left to replace.
+    /// The output files of the task `id`, as absolute paths in which only `%N`, the host, is left
+    /// to replace.
     pub fn output_of(&self, id: &str) -> Option<OutputTo> {
         let to = self.output.clone()?;
         let Some(order) = &self.slurm else { return Some(to) };
@@ -162,14 +174,16 @@ impl Process {
     pub fn variables(&self) -> impl Iterator<Item = EnvironmentSetting> {
         let order = self.slurm.as_ref().and_then(|order| serde_json::to_string(order).ok());
         let all = [(FOLDER_VARIABLE, self.folder.clone()), (slurm::VARIABLE, order)];
-        all.into_iter()
-            .filter_map(|(name, value)| Some(EnvironmentSetting { name: name.into(), value: value? }))
+        all.into_iter().filter_map(|(name, value)| {
+            Some(EnvironmentSetting { name: name.into(), value: value? })
+        })
     }
 
     /// Refuses settings that no worker could apply, and gives the reason.
     pub fn check(&self) -> Result<(), String> {
         let ensure = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
-        let is_path = |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
+        let is_path =
+            |path: &str| !path.is_empty() && path.len() <= PATH_MAX && !path.contains('\0');
         ensure(
             self.folder.as_deref().is_none_or(|folder| is_path(folder) && folder.starts_with('/')),
             "the folder must be an absolute path of at most 4095 bytes",
@@ -184,19 +198,28 @@ impl Process {
             self.text.as_deref().is_none_or(|text| is_text(text) && self.start.file().is_some()),
             "the text must be a script or an input of at most 100000 bytes, without NUL",
         )?;
-        let is_hash = |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let is_hash =
+            |hash: &str| hash.len() == 64 && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
         ensure(
             self.sums.as_ref().is_none_or(|sums| is_hash(&sums.hash)),
             "the files' hash is no SHA-256 hash",
         )?;
-        let mut mails =
-            self.slurm.iter().chain(&self.mails_about).filter_map(|order| order.rare().mail.as_ref());
+        let mut mails = self
+            .slurm
+            .iter()
+            .chain(&self.mails_about)
+            .filter_map(|order| order.rare().mail.as_ref());
         mails.try_for_each(slurm::mail::Mail::check)?;
         ensure(self.umask.is_none_or(|umask| umask <= 0o777), "the umask must be at most 0777")?;
         let is_function = |EnvironmentSetting { name, value }: &EnvironmentSetting| {
-            name.starts_with(FUNCTION_PREFIX) && !name.contains(['=', '\0']) && !value.contains('\0')
+            name.starts_with(FUNCTION_PREFIX)
+                && !name.contains(['=', '\0'])
+                && !value.contains('\0')
         };
-        ensure(self.functions.iter().all(is_function), "a function must be a variable as bash exports it")?;
+        ensure(
+            self.functions.iter().all(is_function),
+            "a function must be a variable as bash exports it",
+        )?;
         ensure(
             self.slurm.is_none() || self.start == Start::Script,
             "a job from Slurm's commands needs a script",
@@ -256,7 +279,10 @@ mod tests {
             (Process { folder: Some("x".to_owned()), ..plain() }, "the folder"),
             (Process { text: Some("x".to_owned()), ..plain() }, "the text"),
             (Process { umask: Some(0o1000), ..plain() }, "the umask"),
-            (Process { sums: Some(FileSums { hash: "$(x)".to_owned(), count: 1 }), ..plain() }, "hash"),
+            (
+                Process { sums: Some(FileSums { hash: "$(x)".to_owned(), count: 1 }), ..plain() },
+                "hash",
+            ),
             (Process { slurm: Some(Box::default()), ..plain() }, "needs a script"),
         ] {
             assert!(wrong.check().unwrap_err().contains(why), "{wrong:?}");

@@ -1,4 +1,5 @@
-//! The options of a job from `sbatch`, `srun` or `salloc`, as its own processes and Slurm's other commands need them.
+//! The options of a job from `sbatch`, `srun` or `salloc`, as its own processes and Slurm's other
+//! commands need them.
 
 pub mod mail;
 pub mod steps;
@@ -17,15 +18,16 @@ pub const GATHER: &str = "/bin/sh -c 'exec \"$LOTE_PROGRAM\" slurm gather'";
 
 /// Slurm's commands. `lote` acts as one of them if a link with that name starts it.
 pub const COMMANDS: [&str; 13] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
-    "srun", "sshare", "sstat",
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio",
+    "squeue", "srun", "sshare", "sstat",
 ];
 
 /// The Slurm options of a job, as given to `sbatch`. Options that were not given are absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Order {
-    /// The number of the job; 0 in a submission and in the job's spec. The cluster sets it in each task that it adds.
+    /// The number of the job; 0 in a submission and in the job's spec. The cluster sets it in each
+    /// task that it adds.
     #[serde(skip_serializing_if = "is_zero")]
     pub number: u64,
     pub name: String,
@@ -39,7 +41,8 @@ pub struct Order {
     pub work_dir: String,
     /// The script with its arguments, for display.
     pub command: String,
-    /// The file name for standard output, with the patterns `%N`, `%a`, `%A` and `%j` not yet replaced.
+    /// The file name for standard output, with the patterns `%N`, `%a`, `%A` and `%j` not yet
+    /// replaced.
     pub stdout: String,
     /// The file name for standard error, with the same patterns as `stdout`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,7 +72,8 @@ pub struct Order {
     pub gpus_asked: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_limit_s: Option<u64>,
-    /// The warning signal before the time limit, if it targets the `srun` steps. The script's shell ignores this signal.
+    /// The warning signal before the time limit, if it targets the `srun` steps. The script's shell
+    /// ignores this signal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub steps_signal: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +84,8 @@ pub struct Order {
     pub comment: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wckey: Option<String>,
-    /// The rarely used options. They are boxed, because a coordinator keeps the options of all jobs in memory.
+    /// The rarely used options. They are boxed, because a coordinator keeps the options of all jobs
+    /// in memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rare: Option<Box<RareOptions>>,
 }
@@ -107,14 +112,16 @@ pub struct RareOptions {
 }
 
 impl RareOptions {
-    /// Whether the job has an option that release 8974e15 refused, and that its workers would ignore.
+    /// Whether the job has an option that release 8974e15 refused, and that its workers would
+    /// ignore.
     pub fn needs_version_11(&self) -> bool {
         self.stdin.is_some() || self.ntasks_per_gpu.is_some()
     }
 }
 
 impl Order {
-    /// Returns only the options that every user may see: the job's name, account and requested resources.
+    /// Returns only the options that every user may see: the job's name, account and requested
+    /// resources.
     #[must_use]
     pub fn outline(&self) -> Order {
         Order {
@@ -175,7 +182,8 @@ impl Order {
 
     /// Formats the Slurm job id: `12`, or `12_3` for a task of an array.
     pub fn id(&self, task: &str) -> String {
-        self.index(task).map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
+        self.index(task)
+            .map_or_else(|| self.number.to_string(), |index| format!("{}_{index}", self.number))
     }
 
     /// The options that Slurm's commands show for a job that was submitted in another way.
@@ -184,7 +192,8 @@ impl Order {
         Order { cpus: resources.cores.max(1), nodes: 1, gpus, ..Order::default() }
     }
 
-    /// Returns the numeric Slurm job id of task `index` in the array `job`. Slurm's commands accept it as well as the form `JOB_INDEX`.
+    /// Returns the numeric Slurm job id of task `index` in the array `job`. Slurm's commands accept
+    /// it as well as the form `JOB_INDEX`.
     pub fn element_number(&self, job: u64, index: u64) -> u64 {
         let short = self.array.as_ref().and_then(|array| {
             let numbers = array.element_numbers()?;
@@ -198,13 +207,15 @@ impl Order {
 /// The default time between SIGTERM and SIGKILL; the worker's settings can override it.
 pub const GRACE_MS: u64 = 30_000;
 
-/// The priority of a job with this `--nice`. There are far fewer priorities than nice values, so large values are compressed.
+/// The priority of a job with this `--nice`. There are far fewer priorities than nice values, so
+/// large values are compressed.
 pub fn priority_of_nice(nice: i32) -> i16 {
     const LINEAR: u32 = 500;
     let size = nice.unsigned_abs();
     let size = match (size / LINEAR).checked_ilog2() {
         None => size,
-        // Above `LINEAR` the scale is logarithmic: doubling the nice value moves the priority by 20.
+        // Above `LINEAR` the scale is logarithmic: doubling the nice value moves the priority
+        // by 20.
         Some(doublings) => LINEAR + 20 * doublings + ((size >> doublings) - LINEAR) / 25,
     };
     let size = i16::try_from(size).unwrap_or(i16::MAX);
@@ -226,12 +237,14 @@ pub struct Array {
     /// The limit on tasks that run at once: 8 in `0-99%8`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub most: Option<u32>,
-    /// The Slurm job id of the task with index `min`; later indexes count up from it. The cluster sets it since version 11.
+    /// The Slurm job id of the task with index `min`; later indexes count up from it. The cluster
+    /// sets it since version 11.
     #[serde(skip_serializing_if = "is_zero")]
     pub first_number: u64,
 }
 
-/// The range of Slurm job ids for array tasks. It ends at 2^31, because programs store `SLURM_JOB_ID` in a signed 32-bit integer.
+/// The range of Slurm job ids for array tasks. It ends at 2^31, because programs store
+/// `SLURM_JOB_ID` in a signed 32-bit integer.
 pub const ELEMENT_NUMBERS: Range<u64> = 1 << 30..1 << 31;
 
 impl Array {
@@ -240,9 +253,11 @@ impl Array {
         self.max.saturating_sub(self.min).saturating_add(1)
     }
 
-    /// Returns the Slurm job ids of the array's tasks; `None` if the tasks have only long ids (see `OF_TASKS`).
+    /// Returns the Slurm job ids of the array's tasks; `None` if the tasks have only long ids (see
+    /// `OF_TASKS`).
     pub fn element_numbers(&self) -> Option<Range<u64>> {
-        (self.first_number > 0).then(|| self.first_number..self.first_number.saturating_add(self.span()))
+        (self.first_number > 0)
+            .then(|| self.first_number..self.first_number.saturating_add(self.span()))
     }
 
     /// Returns the index of the array task with this Slurm job id.
@@ -253,7 +268,8 @@ impl Array {
     }
 }
 
-/// An array task's long id is its job's number times this factor, plus its index. Release 8974e15 assigned only long ids.
+/// An array task's long id is its job's number times this factor, plus its index. Release 8974e15
+/// assigned only long ids.
 const OF_TASKS: u64 = 10_000_000_000;
 
 /// Splits a Slurm job id into the job's number and, for an array task's long id, the task's index.
@@ -267,7 +283,8 @@ pub fn job_of(number: u64) -> (u64, Option<u64>) {
 /// The value of `%a` in a job that is not an array.
 const NO_INDEX: u64 = 4_294_967_294;
 
-/// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known only where the job runs.
+/// Replaces the patterns in a name from `--output` or `--error`, except `%N`: the host is known
+/// only where the job runs.
 pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> String {
     patterns::fill(pattern, |letter| {
         Some(match letter {
@@ -277,7 +294,8 @@ pub fn file_name(pattern: &str, order: &Order, job: u64, index: Option<u64>) -> 
             'b' => (index? % 10).to_string(),
             'x' => order.name.clone(),
             'u' => order.user.clone(),
-            // The node and task numbers are 0, because the script is the first task on the first node.
+            // The node and task numbers are 0, because the script is the first task on the first
+            // node.
             'n' | 't' => "0".to_owned(),
             's' => "batch".to_owned(),
             _ => return None,
@@ -312,7 +330,8 @@ mod tests {
 
     #[test]
     fn tasks_of_arrays_have_numbers_of_their_own() {
-        let array = Array { min: 3, max: 9, first_number: ELEMENT_NUMBERS.start, ..Array::default() };
+        let array =
+            Array { min: 3, max: 9, first_number: ELEMENT_NUMBERS.start, ..Array::default() };
         let order = Order { array: Some(array.clone().into()), ..Order::default() };
         for index in [3, 9] {
             let number = order.element_number(12, index);

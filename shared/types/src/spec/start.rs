@@ -1,18 +1,20 @@
-//! A job's start conditions: a hold, a begin time and dependencies. Each is set and removed separately, and the job starts when no
-//! condition is left.
+//! A job's start conditions: a hold, a begin time and dependencies. Each is set and removed
+//! separately, and the job starts when no condition is left.
 
 use super::is_default;
 use crate::model::{AwaitedJob, HostKey, JobEnd, JobId, JobKey, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The conditions that keep a job from starting. The default is empty. The state machine removes each condition once it is met.
+/// The conditions that keep a job from starting. The default is empty. The state machine removes
+/// each condition once it is met.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StartConditions {
     #[serde(skip_serializing_if = "is_default")]
     pub hold: Hold,
-    /// The state machine sets this field, and ignores its value in a request. Since cluster version 12.
+    /// The state machine sets this field, and ignores its value in a request. Since cluster
+    /// version 12.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_hold: Option<ClusterHold>,
     #[serde(skip_serializing_if = "is_default")]
@@ -27,7 +29,8 @@ pub struct StartConditions {
 }
 
 impl StartConditions {
-    /// The value for [`JobSpec::start`](super::JobSpec::start): `None` if nothing keeps the job from starting.
+    /// The value for [`JobSpec::start`](super::JobSpec::start): `None` if nothing keeps the job
+    /// from starting.
     pub fn for_spec(self) -> Option<Box<StartConditions>> {
         (!self.is_empty()).then(|| Box::new(self))
     }
@@ -51,9 +54,12 @@ impl StartConditions {
         self.after.iter().filter(|dependency| !dependency.is_met)
     }
 
-    /// Whether the conditions keep the job disabled. The cluster's hold does not change the job's state.
+    /// Whether the conditions keep the job disabled. The cluster's hold does not change the job's
+    /// state.
     pub fn blocks_job(&self) -> bool {
-        self.hold.is_whole() || self.not_before.is_some() || self.unmet().any(|on| on.until != Until::Each)
+        self.hold.is_whole()
+            || self.not_before.is_some()
+            || self.unmet().any(|on| on.until != Until::Each)
     }
 
     /// Whether some tasks may have to wait while others start.
@@ -62,7 +68,8 @@ impl StartConditions {
     }
 }
 
-/// Why the cluster itself holds a job. The hold is apart from a user's, so that lifting it releases nothing that a user holds.
+/// Why the cluster itself holds a job. The hold is apart from a user's, so that lifting it releases
+/// nothing that a user holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ClusterHold {
@@ -123,10 +130,12 @@ pub struct JobDependency {
     #[serde(default, skip_serializing_if = "is_default")]
     pub task: Option<TaskId>,
     pub until: Until,
-    /// The job that `on` names. The state machine sets this field, and ignores its value in a request.
+    /// The job that `on` names. The state machine sets this field, and ignores its value in a
+    /// request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub found: Option<JobKey>,
-    /// Whether the dependency is met. The state machine sets this field, and ignores its value in a request.
+    /// Whether the dependency is met. The state machine sets this field, and ignores its value in a
+    /// request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_met: bool,
 }
@@ -165,8 +174,8 @@ pub enum Until {
     /// The job or task has ended without succeeding.
     Failed,
     Ended,
-    /// Each task waits for the other job's task with the same id to succeed. If there is no such task, it waits for the whole job to
-    /// succeed.
+    /// Each task waits for the other job's task with the same id to succeed. If there is no such
+    /// task, it waits for the whole job to succeed.
     Each,
 }
 

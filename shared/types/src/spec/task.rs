@@ -3,13 +3,14 @@
 use super::is_default;
 use super::process::Process;
 use crate::model::{
-    Assignment, Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference, ResourceFile,
-    TaskId, UserIdentity,
+    Assignment, Container, EnvironmentSetting, Others, OutputFile, OutputTo, PackageReference,
+    ResourceFile, TaskId, UserIdentity,
 };
 use crate::typed::lists::fill_plain;
 use serde::{Deserialize, Serialize};
 
-/// A task's command and everything needed to run it. Coordinators store it on disk only, and load it for API responses and for hosts.
+/// A task's command and everything needed to run it. Coordinators store it on disk only, and load
+/// it for API responses and for hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "camelCase")]
 pub struct TaskSpec {
@@ -17,10 +18,12 @@ pub struct TaskSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub display_name: Option<String>,
     pub command_line: String,
-    /// Where and how the command starts; `None` for a task from the Azure Batch API, which starts in its working directory.
+    /// Where and how the command starts; `None` for a task from the Azure Batch API, which starts
+    /// in its working directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Box<Process>>,
-    /// The attempt's details, which the leader adds when it sends the task to a worker. They are never stored.
+    /// The attempt's details, which the leader adds when it sends the task to a worker. They are
+    /// never stored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub assignment: Option<Box<Assignment>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -37,8 +40,9 @@ pub struct TaskSpec {
     pub environment: Vec<EnvironmentSetting>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub user_identity: UserIdentity,
-    /// Whether the task may run under its owner's numeric id, because it needs none of the submitter's files. This applies where the task
-    /// cannot run as the submitter: on another kind of worker, or in a retry for which no worker signed the caller's identity (no voucher).
+    /// Whether the task may run under its owner's numeric id, because it needs none of the
+    /// submitter's files. This applies where the task cannot run as the submitter: on another kind
+    /// of worker, or in a retry for which no worker signed the caller's identity (no voucher).
     /// Since cluster version 11.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_person_optional: bool,
@@ -48,7 +52,8 @@ pub struct TaskSpec {
     /// Identifies the node that the task prefers; empty for no preference.
     #[serde(default, skip_serializing_if = "is_default")]
     pub affinity_id: String,
-    /// Properties stored as raw JSON. Includes the container, multi-instance, package and token settings as GET responses show them.
+    /// Properties stored as raw JSON. Includes the container, multi-instance, package and token
+    /// settings as GET responses show them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub others: Others,
 }
@@ -85,7 +90,8 @@ impl TaskSpec {
         }
     }
 
-    /// Sets the job number and the first array element number in a task submitted by a Slurm command.
+    /// Sets the job number and the first array element number in a task submitted by a Slurm
+    /// command.
     pub fn set_slurm_numbers(&mut self, job: u64, first_element: u64) {
         if let Some(order) = self.process.as_mut().and_then(|process| process.slurm.as_mut()) {
             order.number = job;
@@ -93,7 +99,8 @@ impl TaskSpec {
         }
     }
 
-    /// Replaces `{}` by the task's id in the output and upload paths. Slurm's jobs have other patterns.
+    /// Replaces `{}` by the task's id in the output and upload paths. Slurm's jobs have other
+    /// patterns.
     pub fn fill_outputs(&mut self) {
         let fill = |path: String| fill_plain(&path, self.id.as_str());
         for file in &mut self.output_files {
@@ -109,7 +116,8 @@ impl TaskSpec {
         self.assignment.as_ref().is_some_and(|assignment| assignment.outlives_lease)
     }
 
-    /// The suffix under which the previous run's output files are kept. `None` in a task's first run.
+    /// The suffix under which the previous run's output files are kept. `None` in a task's first
+    /// run.
     pub fn earlier_output_suffix(&self) -> Option<String> {
         let restarts = self.assignment.as_ref()?.restarts;
         (restarts > 0).then(|| format!(".run{restarts}"))

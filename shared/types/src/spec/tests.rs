@@ -44,14 +44,16 @@ pub fn plain_task() -> TaskSpec {
     TaskSpec::new(TaskId::new("t").unwrap(), "true".into())
 }
 
-/// These fixtures set every field of cluster version 10. Their text is pinned, so test later fields separately.
+/// These fixtures set every field of cluster version 10. Their text is pinned, so test later fields
+/// separately.
 pub fn full_task() -> TaskSpec {
     let destination = ContainerDestination {
         url: "http://h/o".into(),
         path: "p".into(),
         headers: vec![("h".into(), "v".into())],
     };
-    let instances = MultiInstance { instances: 2, coordination_command: "c".into(), common_files: files() };
+    let instances =
+        MultiInstance { instances: 2, coordination_command: "c".into(), common_files: files() };
     TaskSpec {
         display_name: Some("T".into()),
         container: Some(container()),
@@ -117,10 +119,18 @@ pub fn full_job() -> JobSpec {
         allow_low_priority_node: true,
     };
     let constraints = TaskConstraints::default();
-    let preparation =
-        PreparationTask { spec: spec.clone(), constraints, wait_for_success: true, rerun_on_reboot: false };
-    let auto_pool =
-        AutoPool { prefix: "x".into(), lifetime: PoolLifetime::Job, keep_alive: true, pool: full_pool() };
+    let preparation = PreparationTask {
+        spec: spec.clone(),
+        constraints,
+        wait_for_success: true,
+        rerun_on_reboot: false,
+    };
+    let auto_pool = AutoPool {
+        prefix: "x".into(),
+        lifetime: PoolLifetime::Job,
+        keep_alive: true,
+        pool: full_pool(),
+    };
     let resources = Resources { cores: 1, memory_mib: 2, gpus: 3 };
     JobSpec {
         display_name: Some("J".into()),
@@ -150,12 +160,14 @@ pub fn full_job() -> JobSpec {
 pub fn full_schedule() -> ScheduleSpec {
     let time = Some(Timestamp(1));
     let span = Some(Span::from_secs(60));
-    let recurrence = Recurrence { not_before: time, not_after: time, start_window: span, interval: span };
+    let recurrence =
+        Recurrence { not_before: time, not_after: time, start_window: span, interval: span };
     let plain = ScheduleSpec::new(ScheduleId::new("s").unwrap(), recurrence, full_job());
     ScheduleSpec { display_name: Some("S".into()), metadata: metadata(), ..plain }
 }
 
-/// Returns the JSON text inside the bincode encoding, after checking that the value survives a round trip.
+/// Returns the JSON text inside the bincode encoding, after checking that the value survives a
+/// round trip.
 fn text<T: Serialize + DeserializeOwned + PartialEq + Debug>(spec: &T) -> String {
     let bytes = codec::encode(2, spec).unwrap();
     assert_eq!(codec::decode::<T>(2, &bytes, codec::LIMIT_DEFAULT).unwrap(), *spec);
@@ -168,11 +180,14 @@ fn defaults_take_no_room() {
     assert_eq!(text(&JobPatch::default()), "{}");
 }
 
-/// These texts are in users' data and in the running hash. A renamed field or variant, also of a type in `model`, would change them.
+/// These texts are in users' data and in the running hash. A renamed field or variant, also of a
+/// type in `model`, would change them.
 #[test]
 fn the_stored_text_never_changes() {
-    let pool =
-        PoolSpec { follows_machines: true, ..PoolSpec::new(PoolId::new("p").unwrap(), "machine".into()) };
+    let pool = PoolSpec {
+        follows_machines: true,
+        ..PoolSpec::new(PoolId::new("p").unwrap(), "machine".into())
+    };
     let found = [text(&full_task()), text(&pool), text(&full_schedule())].join("\n");
     assert_eq!(found, include_str!("stored.jsonl").trim_end());
 }
@@ -216,7 +231,8 @@ fn of_an_auto_pool_a_patch_changes_only_whether_it_stays() {
     let auto = job.auto_pool.clone().unwrap();
     let without_passwords = PoolSpec { registries: Vec::new(), ..full_pool() };
     let sent = AutoPool { keep_alive: false, pool: without_passwords, ..*auto.clone() };
-    let patch = JobPatch { priority: Some(0), auto_pool: Some(Box::new(sent)), ..JobPatch::default() };
+    let patch =
+        JobPatch { priority: Some(0), auto_pool: Some(Box::new(sent)), ..JobPatch::default() };
     let auto_pool = Some(Box::new(AutoPool { keep_alive: false, ..*auto }));
     assert_eq!(job.patched(&patch), JobSpec { priority: 0, auto_pool, ..job });
 }

@@ -14,7 +14,10 @@ impl FromStr for Seconds {
     fn from_str(text: &str) -> Result<Seconds, String> {
         let seconds = if text.contains(':') { of_clock(text) } else { of_units(text) };
         seconds.map(Seconds).ok_or_else(|| {
-            format!("`{text}` is no duration; write it like 90s, 10m, 1h30m, 2d or 01:30:00 (hours, minutes, seconds)")
+            format!(
+                "`{text}` is no duration; write it like 90s, 10m, 1h30m, 2d or 01:30:00 (hours, \
+                 minutes, seconds)"
+            )
         })
     }
 }
@@ -63,7 +66,8 @@ fn of_units(text: &str) -> Option<u64> {
     Some(sum)
 }
 
-/// Parses `01:30:00` or `1-12:00:00`. Rejects two numbers alone as ambiguous: hours and minutes, or minutes and seconds.
+/// Parses `01:30:00` or `1-12:00:00`. Rejects two numbers alone as ambiguous: hours and minutes, or
+/// minutes and seconds.
 fn of_clock(text: &str) -> Option<u64> {
     let (days, time) = text.split_once('-').unwrap_or(("0", text));
     let parts = time.split(':').map(number).collect::<Option<Vec<u64>>>()?;
@@ -82,7 +86,8 @@ impl TryFrom<String> for Seconds {
     }
 }
 
-/// Parses `MINUTES[:SECONDS]`, `HOURS:MINUTES:SECONDS` or `DAYS-HOURS[:MINUTES[:SECONDS]]` into seconds; 0 means no limit.
+/// Parses `MINUTES[:SECONDS]`, `HOURS:MINUTES:SECONDS` or `DAYS-HOURS[:MINUTES[:SECONDS]]` into
+/// seconds; 0 means no limit.
 pub fn slurm_seconds(text: &str) -> Option<u64> {
     if ["UNLIMITED", "INFINITE", "-1"].iter().any(|none| text.eq_ignore_ascii_case(none)) {
         return Some(0);
@@ -124,7 +129,10 @@ mod tests {
             assert_eq!(text.parse(), Ok(Seconds(seconds)), "{text}");
             assert_eq!(Seconds(seconds).to_string().parse(), Ok(Seconds(seconds)), "{text}");
         }
-        assert_eq!([5_400, 86_400, 90].map(|seconds| Seconds(seconds).to_string()), ["1h30m", "1d", "1m30s"]);
+        assert_eq!(
+            [5_400, 86_400, 90].map(|seconds| Seconds(seconds).to_string()),
+            ["1h30m", "1d", "1m30s"]
+        );
         for text in [
             "",
             "s",

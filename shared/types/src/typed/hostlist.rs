@@ -62,7 +62,11 @@ pub fn sort_key(host: &str) -> (&str, usize, &str) {
 
 fn split_number(host: &str) -> (&str, &str) {
     let (stem, number) = host.split_at(host.trim_end_matches(|c: char| c.is_ascii_digit()).len());
-    if number.len() <= DIGITS_MAX && number.parse::<u64>().is_ok() { (stem, number) } else { (host, "") }
+    if number.len() <= DIGITS_MAX && number.parse::<u64>().is_ok() {
+        (stem, number)
+    } else {
+        (host, "")
+    }
 }
 
 /// Sorts the names, and writes them as a compact list.
@@ -75,7 +79,8 @@ pub fn join(mut hosts: Vec<String>) -> String {
 /// Formats the names as the shortest host list that keeps their order.
 pub fn fold(hosts: &[String]) -> String {
     let names: Vec<(&str, &str)> = hosts.iter().map(|host| split_number(host)).collect();
-    let groups = names.chunk_by(|one, other| one.0 == other.0 && !one.1.is_empty() && !other.1.is_empty());
+    let groups =
+        names.chunk_by(|one, other| one.0 == other.0 && !one.1.is_empty() && !other.1.is_empty());
     let written = groups.map(|group| match group {
         [(stem, number)] => format!("{stem}{number}"),
         _ => format!("{}[{}]", group[0].0, ranges(group.iter().map(|(_, number)| *number))),
@@ -95,9 +100,9 @@ fn ranges<'a>(numbers: impl Iterator<Item = &'a str>) -> String {
             _ => ranges.push((number, number)),
         }
     }
-    let written = ranges
-        .iter()
-        .map(|(first, last)| if first == last { (*first).to_owned() } else { format!("{first}-{last}") });
+    let written = ranges.iter().map(|(first, last)| {
+        if first == last { (*first).to_owned() } else { format!("{first}-{last}") }
+    });
     written.collect::<Vec<_>>().join(",")
 }
 

@@ -32,7 +32,10 @@ impl List {
 
     pub fn entries(&self) -> impl Iterator<Item = Entry> + '_ {
         let is_named = self.is_plain
-            || self.command.iter().any(|word| pieces(word).any(|piece| !matches!(piece, Piece::Text(_))));
+            || self
+                .command
+                .iter()
+                .any(|word| pieces(word).any(|piece| !matches!(piece, Piece::Text(_))));
         (1..).zip(&self.entries).map(move |(number, values)| {
             let name = values.join(" ");
             let words = self.command.iter();
@@ -40,7 +43,10 @@ impl List {
                 words.map(|word| fill_plain(word, &name)).collect()
             } else {
                 let appended: &[String] = if is_named { &[] } else { values };
-                words.flat_map(|word| fill(word, values, number)).chain(appended.iter().cloned()).collect()
+                words
+                    .flat_map(|word| fill(word, values, number))
+                    .chain(appended.iter().cloned())
+                    .collect()
             };
             Entry { command, name, output: None }
         })
@@ -51,7 +57,10 @@ impl List {
 pub fn placeholders(word: &str) -> impl Iterator<Item = (&str, Option<isize>)> {
     word.match_indices('{').filter_map(|(at, _)| {
         let (piece, length) = marked(&word[at..])?;
-        Some((&word[at..at + length], if let Piece::Value(column, _) = piece { column } else { None }))
+        Some((
+            &word[at..at + length],
+            if let Piece::Value(column, _) = piece { column } else { None },
+        ))
     })
 }
 
@@ -61,7 +70,8 @@ enum Piece<'a> {
     Text(&'a str),
     /// The placeholder `{#}`: the entry's sequence number.
     Number,
-    /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: the column of the value, and the modifier that selects a part of it.
+    /// `{}`, `{2}`, `{-1}`, `{.}`, `{2/.}`: the column of the value, and the modifier that selects
+    /// a part of it.
     Value(Option<isize>, &'a str),
 }
 
@@ -89,7 +99,8 @@ fn marked(text: &str) -> Option<(Piece<'_>, usize)> {
     // Search only 32 bytes: no placeholder is longer, and a word may contain thousands of `{`.
     let end = text.bytes().take(32).position(|byte| byte == b'}')?;
     let inside = text[..end].strip_prefix('{')?;
-    let digits = inside.len() - inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-').len();
+    let digits =
+        inside.len() - inside.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-').len();
     let (number, part) = inside.split_at(digits);
     let piece = match (number, part) {
         ("", "#") => Piece::Number,
@@ -130,15 +141,19 @@ pub fn fill_plain(text: &str, value: &str) -> String {
     text.replace("{}", value)
 }
 
-/// Fills the path of an output file. Its `{}` stays, because there it means the task's id, which the cluster fills in.
+/// Fills the path of an output file. Its `{}` stays, because there it means the task's id, which
+/// the cluster fills in.
 pub fn fill_path(path: &str, values: &[String], number: usize) -> String {
-    let parts: Vec<String> = path.split("{}").map(|part| fill(part, values, number).join(" ")).collect();
+    let parts: Vec<String> =
+        path.split("{}").map(|part| fill(part, values, number).join(" ")).collect();
     parts.join("{}")
 }
 
-/// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder for several values.
+/// Expands the placeholders in a word. Returns several words only if the word is a lone placeholder
+/// for several values.
 pub fn fill(word: &str, values: &[String], number: usize) -> Vec<String> {
-    let parts = |part: &str| values.iter().map(|value| part_of(value, part)).collect::<Vec<String>>();
+    let parts =
+        |part: &str| values.iter().map(|value| part_of(value, part)).collect::<Vec<String>>();
     let all: Vec<Piece<'_>> = pieces(word).collect();
     if let [Piece::Value(None, part)] = all[..] {
         return parts(part);

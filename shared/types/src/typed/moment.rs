@@ -10,7 +10,10 @@ pub fn coming(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         Some(now.plus_ms(seconds.saturating_mul(1_000)))
     };
     Timestamp::parse(text).or_else(from_now).ok_or_else(|| {
-        format!("`{text}` is no time; write it like 2026-12-24T02:00Z (UTC), 2026-12-24T02:00+01:00, or 8h from now")
+        format!(
+            "`{text}` is no time; write it like 2026-12-24T02:00Z (UTC), 2026-12-24T02:00+01:00, \
+             or 8h from now"
+        )
     })
 }
 

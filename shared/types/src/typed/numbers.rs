@@ -39,7 +39,9 @@ impl FromStr for Range {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Range, String> {
-        let number = |text: &str| text.trim().parse::<u64>().map_err(|_| format!("`{text}` is not a number"));
+        let number = |text: &str| {
+            text.trim().parse::<u64>().map_err(|_| format!("`{text}` is not a number"))
+        };
         let (range, step) = parts(text);
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let range = Range { first: number(first)?, last: number(last)?, step: number(step)? };
@@ -47,16 +49,20 @@ impl FromStr for Range {
             Range { step: 0, .. } => Err("the step must be at least 1".to_owned()),
             Range { first, last, .. } if first > last => Err(format!("{first} comes after {last}")),
             // Task ids must fit into an `i32`, so that dependency ranges can name them.
-            Range { last, .. } if last > i32::MAX as u64 => Err(format!("{last} is above {}", i32::MAX)),
+            Range { last, .. } if last > i32::MAX as u64 => {
+                Err(format!("{last} is above {}", i32::MAX))
+            }
             range => Ok(range),
         }
     }
 }
 
-/// Splits a text into range and step. A separator that follows no digit stays in the range, which then fails to parse.
+/// Splits a text into range and step. A separator that follows no digit stays in the range, which
+/// then fails to parse.
 fn parts(text: &str) -> (&str, &str) {
-    let found =
-        text.split_once(STEP).filter(|(range, _)| range.trim_end().ends_with(|c: char| c.is_ascii_digit()));
+    let found = text
+        .split_once(STEP)
+        .filter(|(range, _)| range.trim_end().ends_with(|c: char| c.is_ascii_digit()));
     found.unwrap_or((text, "1"))
 }
 
@@ -81,7 +87,9 @@ impl Numbers {
             all.sort();
             let runs = all.chunk_by(|one, next| next - one <= 1);
             Ok(Numbers {
-                ranges: runs.map(|run| Range { first: run[0], last: run[run.len() - 1], step: 1 }).collect(),
+                ranges: runs
+                    .map(|run| Range { first: run[0], last: run[run.len() - 1], step: 1 })
+                    .collect(),
                 width: 0,
             })
         })
@@ -118,11 +126,15 @@ impl FromStr for Numbers {
 
     fn from_str(text: &str) -> Result<Numbers, String> {
         if let Some((range, most)) = text.split_once('%') {
-            return Err(format!("write `--array {range} --max-parallel {most}` for at most {most} at once"));
+            return Err(format!(
+                "write `--array {range} --max-parallel {most}` for at most {most} at once"
+            ));
         }
         let mut ranges = text.split(',').map(str::parse).collect::<Result<Vec<Range>, String>>()?;
         ranges.sort_by_key(|range| range.first);
-        if let Some(&[one, next]) = ranges.windows(2).find(|pair| pair[1].first <= pair[0].highest()) {
+        if let Some(&[one, next]) =
+            ranges.windows(2).find(|pair| pair[1].first <= pair[0].highest())
+        {
             return Err(if (next.first - one.first).is_multiple_of(one.step) {
                 format!("{} is in two of the ranges", next.first)
             } else {
@@ -141,7 +153,9 @@ impl FromStr for Numbers {
             _ if numbers.width > WIDTH_MAX => {
                 Err(format!("a number has {} digits; at most {WIDTH_MAX}", numbers.width))
             }
-            count if count > TASKS_MAX => Err(format!("these are {count} tasks; at most {TASKS_MAX}")),
+            count if count > TASKS_MAX => {
+                Err(format!("these are {count} tasks; at most {TASKS_MAX}"))
+            }
             _ => Ok(numbers),
         }
     }

@@ -3,8 +3,8 @@
 /// The maximum width to which a number is padded with zeros.
 const WIDTH_MAX: usize = 10;
 
-/// Replaces each pattern with its value, and pads numbers to the pattern's width. Patterns without a value stay unchanged. A leading `\\`
-/// disables replacement.
+/// Replaces each pattern with its value, and pads numbers to the pattern's width. Patterns without
+/// a value stay unchanged. A leading `\\` disables replacement.
 pub fn fill(text: &str, value: impl Fn(char) -> Option<String>) -> String {
     if let Some(plain) = text.strip_prefix("\\\\") {
         return plain.to_owned();

@@ -1,4 +1,5 @@
-//! Scripts that run once for each value of a list. Values are passed literally, so the shell never interprets them.
+//! Scripts that run once for each value of a list. Values are passed literally, so the shell never
+//! interprets them.
 
 use super::{lists, shell};
 
@@ -20,7 +21,8 @@ impl<'a> ShellLine<'a> {
         self.0.iter().any(|token| token.is_placeholder)
     }
 
-    /// Whether a placeholder may be inside a here-document, where no quoting keeps a value as it is.
+    /// Whether a placeholder may be inside a here-document, where no quoting keeps a value as it
+    /// is.
     pub fn has_placeholder_in_document(&self) -> bool {
         let runs = self.0.chunk_by(|one, next| one.is_operator("<") && next.is_operator("<"));
         let after_operator = runs.skip_while(|run| run.len() != 2).flatten();
@@ -29,7 +31,8 @@ impl<'a> ShellLine<'a> {
 
     /// Fills in the values of the task `number`, so that the shell takes each as text.
     ///
-    /// Inside quotes and substitutions a value comes from a variable, because their rules for escapes differ and nest.
+    /// Inside quotes and substitutions a value comes from a variable, because their rules for
+    /// escapes differ and nest.
     pub fn fill(&self, values: &[String], number: usize) -> String {
         let mut assignments = Vec::new();
         let mut line = String::new();
@@ -62,16 +65,22 @@ impl<'a> ShellLine<'a> {
         })
     }
 
-    /// The files that `>` replaces, with their placeholders. Leaves out names that the shell computes.
+    /// The files that `>` replaces, with their placeholders. Leaves out names that the shell
+    /// computes.
     pub fn replaced_files(&self) -> Vec<String> {
         let mut files = Vec::new();
-        for (at, _) in
-            self.0.iter().enumerate().filter(|(_, token)| token.is_operator(">") && !token.is_nested)
+        for (at, _) in self
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, token)| token.is_operator(">") && !token.is_nested)
         {
             let appends = self.0[..at].last().is_some_and(|before| before.is_operator(">"));
             let rest = self.0[at + 1..].iter().skip_while(|token| token.is_operator(" "));
-            let word: String =
-                rest.take_while(|token| !token.is_operator(" \t\n;&|<>()")).map(|token| token.text).collect();
+            let word: String = rest
+                .take_while(|token| !token.is_operator(" \t\n;&|<>()"))
+                .map(|token| token.text)
+                .collect();
             if !appends && !word.contains(['$', '`']) {
                 files.extend(shell::split(&word).unwrap_or_default());
             }
@@ -80,11 +89,12 @@ impl<'a> ShellLine<'a> {
     }
 }
 
-/// Builds a shell command that runs `script` and passes its placeholders (`{}`, `{.}` and so on) as arguments. If values were inserted into
-/// the script, the shell would split them at spaces, and execute any text after a `;`.
+/// Builds a shell command that runs `script` and passes its placeholders (`{}`, `{.}` and so on) as
+/// arguments. If values were inserted into the script, the shell would split them at spaces, and
+/// execute any text after a `;`.
 ///
-/// Returns `None` to leave the command unchanged: if it has no placeholder, if all values are plain words, or if it has a here-document, in
-/// which the shell might not expand variables.
+/// Returns `None` to leave the command unchanged: if it has no placeholder, if all values are plain
+/// words, or if it has a here-document, in which the shell might not expand variables.
 pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
     if values.iter().all(|value| shell::is_plain(value)) || script.contains("<<") {
         return None;
@@ -101,7 +111,8 @@ pub fn with_arguments(script: &str, values: &[String]) -> Option<Vec<String>> {
         }
     }
 
-    // Copy the arguments into variables, because inside a shell function `$1` is the function's own argument.
+    // Copy the arguments into variables, because inside a shell function `$1` is the function's own
+    // argument.
     let variables = (1..=marks.len()).map(|number| format!("value_{number}=$1; shift; "));
     let script = variables.chain([changed]).collect::<String>();
     let words = ["/bin/sh", "-c", &script, "sh"].map(str::to_owned);
@@ -140,7 +151,8 @@ fn tokens(script: &str) -> Vec<Token<'_>> {
     while let Some(letter) = rest.chars().next() {
         let next = &rest[letter.len_utf8()..];
         let escapes = letter == '\\' && place.has_escapes();
-        // Drop a backslash before a placeholder, so that it does not escape the quote that replaces the placeholder.
+        // Drop a backslash before a placeholder, so that it does not escape the quote that replaces
+        // the placeholder.
         if escapes && lists::mark(next).is_some() {
             rest = next;
             continue;
@@ -148,22 +160,27 @@ fn tokens(script: &str) -> Vec<Token<'_>> {
 
         let mark = lists::mark(rest);
         let escaped_bytes = if escapes { next.chars().next().map_or(0, char::len_utf8) } else { 0 };
-        let (text, behind) = rest.split_at(mark.map_or(letter.len_utf8() + escaped_bytes, str::len));
+        let (text, behind) =
+            rest.split_at(mark.map_or(letter.len_utf8() + escaped_bytes, str::len));
         let is_nested = !around_brackets.is_empty() || around_backticks.is_some();
         tokens.push(Token { text, is_placeholder: mark.is_some(), place, is_nested });
 
         let before = &script[..script.len() - rest.len()];
         place = match (place, letter) {
             // Start a new quoting context: `$(…)` has its own quotes, even inside double quotes.
-            (Place::Words | Place::DoubleQuotes, '(') if place == Place::Words || before.ends_with('$') => {
+            (Place::Words | Place::DoubleQuotes, '(')
+                if place == Place::Words || before.ends_with('$') =>
+            {
                 around_brackets.push(place);
                 Place::Words
             }
             (Place::Words, ')') => around_brackets.pop().unwrap_or(place),
-            (Place::Words | Place::DoubleQuotes, '`') => around_backticks.take().unwrap_or_else(|| {
-                around_backticks = Some(place);
-                Place::Words
-            }),
+            (Place::Words | Place::DoubleQuotes, '`') => {
+                around_backticks.take().unwrap_or_else(|| {
+                    around_backticks = Some(place);
+                    Place::Words
+                })
+            }
             _ => place.after(before, letter),
         };
         rest = behind;
@@ -202,12 +219,15 @@ impl Place {
             (Place::Words, '#') if before.chars().next_back().is_none_or(char::is_whitespace) => {
                 Place::Comment
             }
-            (Place::SingleQuotes, '\'') | (Place::DoubleQuotes, '"') | (Place::Comment, '\n') => Place::Words,
+            (Place::SingleQuotes, '\'') | (Place::DoubleQuotes, '"') | (Place::Comment, '\n') => {
+                Place::Words
+            }
             _ => self,
         }
     }
 
-    /// Returns a reference to the variable for value `number`, quoted for this context so that the shell does not split the value.
+    /// Returns a reference to the variable for value `number`, quoted for this context so that the
+    /// shell does not split the value.
     fn variable(self, number: usize) -> String {
         match self {
             Place::Words | Place::Comment => format!("\"${{value_{number}}}\""),
@@ -233,7 +253,11 @@ mod tests {
         let output = std::process::Command::new(&words[0]).args(&words[1..]).output().unwrap();
 
         let line = ShellLine::parse(script).fill(&list.entries[0], 1);
-        assert_eq!(std::process::Command::new("sh").args(["-c", &line]).output().unwrap(), output, "{line}");
+        assert_eq!(
+            std::process::Command::new("sh").args(["-c", &line]).output().unwrap(),
+            output,
+            "{line}"
+        );
         String::from_utf8(output.stdout).unwrap()
     }
 

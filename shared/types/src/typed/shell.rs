@@ -1,8 +1,13 @@
 //! Commands as people type them, and as nodes run them.
 
-/// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax is wrapped in a shell.
+/// Builds a task's command line. Nodes understand only quotes, so a command with other shell syntax
+/// is wrapped in a shell.
 pub fn line(command: &str) -> String {
-    if needs_shell(command) { shell_words::join(["/bin/sh", "-c", command]) } else { command.to_owned() }
+    if needs_shell(command) {
+        shell_words::join(["/bin/sh", "-c", command])
+    } else {
+        command.to_owned()
+    }
 }
 
 /// Splits a command line into words, as nodes do. Returns `None` if a quote is not closed.
@@ -40,13 +45,16 @@ pub(super) fn is_plain(word: &str) -> bool {
     !word.is_empty() && !word.starts_with(['=', '%']) && rest.chars().all(is_known)
 }
 
-/// Whether the command uses shell syntax, as in `A; B`, `A > file`, `A *.csv` or `"$HOME"/x`. If the command itself starts a shell, its
-/// quoted variables are left to that shell.
+/// Whether the command uses shell syntax, as in `A; B`, `A > file`, `A *.csv` or `"$HOME"/x`. If
+/// the command itself starts a shell, its quoted variables are left to that shell.
 pub fn needs_shell(command: &str) -> bool {
     let program = command.split_whitespace().next().unwrap_or_default();
     let is_shell = ["sh", "bash", "dash"].contains(&program.rsplit('/').next().unwrap_or_default());
     // A leading variable assignment, as in `A=1 command`, needs a shell.
-    if program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains(['/', '\'', '"'])) {
+    if program
+        .split_once('=')
+        .is_some_and(|(name, _)| !name.is_empty() && !name.contains(['/', '\'', '"']))
+    {
         return true;
     }
     let mut quote = None;
@@ -64,7 +72,8 @@ pub fn needs_shell(command: &str) -> bool {
             (None, '*' | '?' | '[') => return true,
             (None, '~') if before.is_whitespace() => return true,
             (_, '$') if quote.is_none() || !is_shell => {
-                let begins = |next: &char| next.is_ascii_alphabetic() || ['_', '{', '('].contains(next);
+                let begins =
+                    |next: &char| next.is_ascii_alphabetic() || ['_', '{', '('].contains(next);
                 if letters.peek().is_some_and(begins) {
                     return true;
                 }
@@ -109,8 +118,8 @@ mod tests {
 
     #[test]
     fn a_shell_reads_what_is_pasted_as_the_same_words() {
-        let words =
-            ["render", "{}.png", "it's", "{a,b}", "*.x", "", "a b", "$HOME!", "-x=1"].map(str::to_owned);
+        let words = ["render", "{}.png", "it's", "{a,b}", "*.x", "", "a b", "$HOME!", "-x=1"]
+            .map(str::to_owned);
         let line = pasted(&words);
         assert_eq!(line, r"render {}.png 'it'\''s' '{a,b}' '*.x' '' 'a b' '$HOME!' -x=1");
         assert_eq!(split(&line).unwrap(), words);

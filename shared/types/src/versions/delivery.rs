@@ -1,9 +1,12 @@
-//! The delivery of results between a coordinator and a worker, if one of them is of release 7732dae.
+//! The delivery of results between a coordinator and a worker, if one of them is of release
+//! 7732dae.
 
 use crate::content::Manifest;
 use crate::model::{JobId, JobKey, TaskId, Timestamp};
 use crate::protocol::delivery::{Delivery, Remarks, Tally};
-use crate::protocol::results::{DeliveryOrder, DeliveryTarget, ResultAuthor, ResultFacts, ResultOrigin};
+use crate::protocol::results::{
+    DeliveryOrder, DeliveryTarget, ResultAuthor, ResultFacts, ResultOrigin,
+};
 use serde::{Deserialize, Serialize};
 
 /// A [`Delivery`] without its remarks.
@@ -13,8 +16,11 @@ pub struct ReleasedDelivery([Tally; 6]);
 impl From<Delivery> for ReleasedDelivery {
     fn from(delivery: Delivery) -> ReleasedDelivery {
         use crate::protocol::delivery::Remark::{Blocked, FromWith};
-        let Delivery { written, removed, mut conflicts, from_home, kept, dropped, remarks } = delivery;
-        for Tally(count, path) in [Blocked, FromWith].iter().filter_map(|remark| remarks.0.get(remark)) {
+        let Delivery { written, removed, mut conflicts, from_home, kept, dropped, remarks } =
+            delivery;
+        for Tally(count, path) in
+            [Blocked, FromWith].iter().filter_map(|remark| remarks.0.get(remark))
+        {
             conflicts.add(*count, path);
         }
         ReleasedDelivery([written, removed, conflicts, from_home, kept, dropped])
@@ -24,13 +30,23 @@ impl From<Delivery> for ReleasedDelivery {
 impl From<ReleasedDelivery> for Delivery {
     fn from(ReleasedDelivery(tallies): ReleasedDelivery) -> Delivery {
         let [written, removed, conflicts, from_home, kept, dropped] = tallies;
-        Delivery { written, removed, conflicts, from_home, kept, dropped, remarks: Remarks::default() }
+        Delivery {
+            written,
+            removed,
+            conflicts,
+            from_home,
+            kept,
+            dropped,
+            remarks: Remarks::default(),
+        }
     }
 }
 
-/// The origin of a result about which the coordinator says only the task. Deliver it without the record of earlier deliveries.
+/// The origin of a result about which the coordinator says only the task. Deliver it without the
+/// record of earlier deliveries.
 pub fn unknown_origin(task: TaskId) -> ResultOrigin {
-    let author = ResultAuthor { submitted: Timestamp(0), job: JobKey(0), task, attempt: 0, part: 0 };
+    let author =
+        ResultAuthor { submitted: Timestamp(0), job: JobKey(0), task, attempt: 0, part: 0 };
     ResultOrigin { author, taken: Timestamp(0), facts: ResultFacts::default() }
 }
 
@@ -39,6 +55,9 @@ pub fn order(job: JobId, results: Vec<(TaskId, Manifest)>) -> DeliveryOrder {
     DeliveryOrder {
         target: DeliveryTarget { job, identity: None, home: None, now: Timestamp(0) },
         snapshot: None,
-        results: results.into_iter().map(|(task, content)| (unknown_origin(task), content)).collect(),
+        results: results
+            .into_iter()
+            .map(|(task, content)| (unknown_origin(task), content))
+            .collect(),
     }
 }

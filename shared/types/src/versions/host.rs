@@ -1,7 +1,9 @@
-//! The messages between a host and the leader in the format of the older releases. Used if either side runs an older release.
+//! The messages between a host and the leader in the format of the older releases. Used if either
+//! side runs an older release.
 //!
-//! Older releases have no protocol version. A host advertises its features as labels, and the leader requests each kind of attempt detail
-//! (such as resource usage) with a separate message. Workers also save grants and launches in this format, to allow a downgrade.
+//! Older releases have no protocol version. A host advertises its features as labels, and the
+//! leader requests each kind of attempt detail (such as resource usage) with a separate message.
+//! Workers also save grants and launches in this format, to allow a downgrade.
 
 use super::task::{StartTask, TaskSpec};
 use super::{all, process};
@@ -15,7 +17,8 @@ use crate::protocol::host::{
 use crate::protocol::members::Member;
 use serde::{Deserialize, Serialize};
 
-/// Host labels that advertise features. A leader of an older release uses a feature only if the host has its label.
+/// Host labels that advertise features. A leader of an older release uses a feature only if the
+/// host has its label.
 pub const FEATURE_LABELS: [(&str, &str); 8] = [
     ("lote.packages", "zip"),
     ("lote.multi-instance", "1"),
@@ -27,7 +30,8 @@ pub const FEATURE_LABELS: [(&str, &str); 8] = [
     ("lote.logs", "1"),
 ];
 
-/// Whether the host runs release 07d097f, which lacks resource reservations, mounts, running tasks as the submitting user, and log uploads.
+/// Whether the host runs release 07d097f, which lacks resource reservations, mounts, running tasks
+/// as the submitting user, and log uploads.
 pub fn is_first_release(host: &HostCapacity) -> bool {
     Machine::of(host).is_none()
 }
@@ -99,24 +103,63 @@ pub enum LeaderMessage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostMessage {
-    Report { node: NodeKey, attempts: Vec<AttemptReport> },
-    Ask { node: NodeKey, slots: u32 },
-    Recalled { node: NodeKey, attempts: Vec<AttemptRef> },
-    Node { node: NodeKey, phase: NodePhase, start_task: Option<Box<StartTaskInfo>>, errors: Vec<NodeError> },
-    NodeGone { node: NodeKey },
-    Coordinated { node: NodeKey, attempts: Vec<AttemptRef> },
-    Used { node: NodeKey, attempts: Vec<(AttemptRef, Usage)> },
-    Contained { node: NodeKey, attempts: Vec<(AttemptRef, String)> },
-    Kept { node: NodeKey, tasks: Vec<TaskKey> },
-    Rebooted { node: NodeKey, asked: Timestamp },
+    Report {
+        node: NodeKey,
+        attempts: Vec<AttemptReport>,
+    },
+    Ask {
+        node: NodeKey,
+        slots: u32,
+    },
+    Recalled {
+        node: NodeKey,
+        attempts: Vec<AttemptRef>,
+    },
+    Node {
+        node: NodeKey,
+        phase: NodePhase,
+        start_task: Option<Box<StartTaskInfo>>,
+        errors: Vec<NodeError>,
+    },
+    NodeGone {
+        node: NodeKey,
+    },
+    Coordinated {
+        node: NodeKey,
+        attempts: Vec<AttemptRef>,
+    },
+    Used {
+        node: NodeKey,
+        attempts: Vec<(AttemptRef, Usage)>,
+    },
+    Contained {
+        node: NodeKey,
+        attempts: Vec<(AttemptRef, String)>,
+    },
+    Kept {
+        node: NodeKey,
+        tasks: Vec<TaskKey>,
+    },
+    Rebooted {
+        node: NodeKey,
+        asked: Timestamp,
+    },
     // Release 07d097f lacks the variants below.
-    Said { node: NodeKey, attempts: Vec<(AttemptRef, String)> },
-    Peaked { node: NodeKey, attempts: Vec<(AttemptRef, u32)> },
+    Said {
+        node: NodeKey,
+        attempts: Vec<(AttemptRef, String)>,
+    },
+    Peaked {
+        node: NodeKey,
+        attempts: Vec<(AttemptRef, u32)>,
+    },
 }
 
 impl From<today::Welcome> for Welcome {
     fn from(welcome: today::Welcome) -> Welcome {
-        let today::Welcome { host, lease_ms, now, grants, keep, storage_endpoints, members, .. } = welcome;
+        let today::Welcome {
+            host, lease_ms, now, grants, keep, storage_endpoints, members, ..
+        } = welcome;
         Welcome { host, lease_ms, now, grants: all(grants), keep, storage_endpoints, members }
     }
 }
@@ -174,8 +217,16 @@ impl From<NodeGrant> for today::NodeGrant {
 impl From<today::TaskLaunch> for TaskLaunch {
     fn from(mut launch: today::TaskLaunch) -> TaskLaunch {
         process::save(&mut launch.spec);
-        let today::TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec, .. } =
-            launch;
+        let today::TaskLaunch {
+            attempt,
+            job,
+            slots,
+            wall_clock_ms,
+            retention_ms,
+            last_try,
+            spec,
+            ..
+        } = launch;
         TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec: spec.into() }
     }
 }
@@ -185,12 +236,23 @@ impl TaskLaunch {
         let TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, spec } = self;
         let mut spec = spec.into();
         process::restore(&mut spec);
-        today::TaskLaunch { attempt, job, slots, wall_clock_ms, retention_ms, last_try, part, grant, spec }
+        today::TaskLaunch {
+            attempt,
+            job,
+            slots,
+            wall_clock_ms,
+            retention_ms,
+            last_try,
+            part,
+            grant,
+            spec,
+        }
     }
 }
 
 impl TaskChunk {
-    /// Converts a task chunk to the old format, choosing the smallest of the three message variants that can hold it.
+    /// Converts a task chunk to the old format, choosing the smallest of the three message variants
+    /// that can hold it.
     fn split(chunk: today::TaskChunk) -> LeaderMessage {
         let parts: Vec<Part> = chunk.tasks.iter().map(|task| task.part).collect();
         let grants: Vec<Grant> = chunk.tasks.iter().map(|task| task.grant).collect();
@@ -216,13 +278,15 @@ impl TaskChunk {
 }
 
 impl LeaderMessage {
-    /// Returns the messages that ask a host of an older release to report attempt details, such as usage. Sent when a session begins.
+    /// Returns the messages that ask a host of an older release to report attempt details, such as
+    /// usage. Sent when a session begins.
     pub fn requests_for_facts(host: &HostCapacity) -> Vec<LeaderMessage> {
         let failures = (!is_first_release(host)).then_some(LeaderMessage::TellFailures);
         [LeaderMessage::TellUsage, LeaderMessage::TellMore].into_iter().chain(failures).collect()
     }
 
-    /// Converts a message for a host of an older release; `None` if that release has no such message.
+    /// Converts a message for a host of an older release; `None` if that release has no such
+    /// message.
     pub fn for_host(message: today::LeaderMessage, host: &HostCapacity) -> Option<LeaderMessage> {
         use today::LeaderMessage as Today;
         Some(match message {
@@ -250,7 +314,8 @@ impl LeaderMessage {
         })
     }
 
-    /// Converts the message to the current format; `None` for requests for attempt details, which the current protocol does not need.
+    /// Converts the message to the current format; `None` for requests for attempt details, which
+    /// the current protocol does not need.
     pub fn into_today(self) -> Option<today::LeaderMessage> {
         use today::LeaderMessage as Today;
         Some(match self {
@@ -276,7 +341,9 @@ impl LeaderMessage {
                 Today::Reboot { grant: Box::new((*grant).into()), asked }
             }
             LeaderMessage::Trust(authority) => Today::Trust(authority),
-            LeaderMessage::TellUsage | LeaderMessage::TellMore | LeaderMessage::TellFailures => return None,
+            LeaderMessage::TellUsage | LeaderMessage::TellMore | LeaderMessage::TellFailures => {
+                return None;
+            }
         })
     }
 }
@@ -305,8 +372,9 @@ impl From<HostMessage> for today::HostMessage {
 }
 
 impl HostMessage {
-    /// Converts a message for a leader of an older release, dropping content that the old format cannot hold. `knows_failures` is true if
-    /// the leader has sent [`LeaderMessage::TellFailures`].
+    /// Converts a message for a leader of an older release, dropping content that the old format
+    /// cannot hold. `knows_failures` is true if the leader has sent
+    /// [`LeaderMessage::TellFailures`].
     pub fn for_leader(message: today::HostMessage, knows_failures: bool) -> Vec<HostMessage> {
         use today::HostMessage as Today;
         vec![match message {
@@ -323,7 +391,9 @@ impl HostMessage {
             Today::Facts { node, attempts } => {
                 let message = |list| match list {
                     FactList::Used(attempts) => Some(HostMessage::Used { node, attempts }),
-                    FactList::Contained(attempts) => Some(HostMessage::Contained { node, attempts }),
+                    FactList::Contained(attempts) => {
+                        Some(HostMessage::Contained { node, attempts })
+                    }
                     FactList::Said(attempts) => {
                         knows_failures.then_some(HostMessage::Said { node, attempts })
                     }
@@ -338,7 +408,8 @@ impl HostMessage {
     }
 }
 
-/// One kind of detail (such as resource usage) for several attempts. An old-format message or command holds only one kind.
+/// One kind of detail (such as resource usage) for several attempts. An old-format message or
+/// command holds only one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FactList {
     Used(Vec<(AttemptRef, Usage)>),
@@ -348,14 +419,17 @@ pub enum FactList {
 }
 
 impl FactList {
-    /// Splits attempt details into one list per kind, dropping the kinds that the older releases lack.
+    /// Splits attempt details into one list per kind, dropping the kinds that the older releases
+    /// lack.
     pub fn split(attempts: &[(AttemptRef, AttemptFacts)]) -> Vec<FactList> {
         fn of<T>(
             attempts: &[(AttemptRef, AttemptFacts)],
             fact: impl Fn(&AttemptFacts) -> Option<T>,
         ) -> Option<Vec<(AttemptRef, T)>> {
-            let list: Vec<_> =
-                attempts.iter().filter_map(|(attempt, facts)| Some((*attempt, fact(facts)?))).collect();
+            let list: Vec<_> = attempts
+                .iter()
+                .filter_map(|(attempt, facts)| Some((*attempt, fact(facts)?)))
+                .collect();
             (!list.is_empty()).then_some(list)
         }
         let lists = [

@@ -3,8 +3,9 @@
 use super::pool::{PoolExtra, PoolSpec};
 use super::task::{TaskExtra, TaskSpec};
 use crate::model::{
-    AllTasksAction, AwaitedJob, Demand, EnvironmentSetting, FailureInfo, JobConstraints, JobId, MetadataItem,
-    NodeKey, Others, PoolId, Recurrence, Resources, ScheduleId, Span, TaskConstraints, TaskFailureAction,
+    AllTasksAction, AwaitedJob, Demand, EnvironmentSetting, FailureInfo, JobConstraints, JobId,
+    MetadataItem, NodeKey, Others, PoolId, Recurrence, Resources, ScheduleId, Span,
+    TaskConstraints, TaskFailureAction,
 };
 use crate::spec::{self, PoolLifetime};
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,8 @@ pub struct JobCold {
     echo: Others,
 }
 
-/// A job field that the old format stores separately. Today `SchedulingError`, `PreparationsRemoved` and `Awaits` are in the job's record,
-/// and the others are in its spec.
+/// A job field that the old format stores separately. Today `SchedulingError`,
+/// `PreparationsRemoved` and `Awaits` are in the job's record, and the others are in its spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobExtra {
     AutoPool(Box<AutoPool>),
@@ -116,7 +117,8 @@ pub struct SchedulePatch {
 }
 
 impl JobSpec {
-    /// Converts a job spec to the old format: the base spec, and its additional fields in the order that the older releases use.
+    /// Converts a job spec to the old format: the base spec, and its additional fields in the order
+    /// that the older releases use.
     pub fn split(job: spec::JobSpec) -> (JobSpec, Vec<JobExtra>) {
         let extras = [
             job.manager.map(|task| JobExtra::Manager(Box::new((*task).into()))),
@@ -167,7 +169,9 @@ impl JobSpec {
                 JobExtra::Preparation(task) => job.preparation = Some(Box::new((*task).into())),
                 JobExtra::Release(task) => job.release = Some(Box::new((*task).into())),
                 JobExtra::Request(request) => job.request = Some(Box::new((*request).into())),
-                JobExtra::SchedulingError(_) | JobExtra::PreparationsRemoved(_) | JobExtra::Awaits(_) => {}
+                JobExtra::SchedulingError(_)
+                | JobExtra::PreparationsRemoved(_)
+                | JobExtra::Awaits(_) => {}
             }
         }
         job
@@ -177,7 +181,13 @@ impl JobSpec {
 impl From<spec::AutoPool> for AutoPool {
     fn from(auto: spec::AutoPool) -> AutoPool {
         let (pool, extras) = PoolSpec::split(auto.pool);
-        AutoPool { prefix: auto.prefix, lifetime: auto.lifetime, keep_alive: auto.keep_alive, pool, extras }
+        AutoPool {
+            prefix: auto.prefix,
+            lifetime: auto.lifetime,
+            keep_alive: auto.keep_alive,
+            pool,
+            extras,
+        }
     }
 }
 
@@ -221,7 +231,8 @@ impl From<ManagerTask> for spec::ManagerTask {
 
 impl From<spec::PreparationTask> for PreparationTask {
     fn from(task: spec::PreparationTask) -> PreparationTask {
-        let spec::PreparationTask { spec, constraints, wait_for_success, rerun_on_reboot, .. } = task;
+        let spec::PreparationTask { spec, constraints, wait_for_success, rerun_on_reboot, .. } =
+            task;
         PreparationTask { spec: spec.into(), constraints, wait_for_success, rerun_on_reboot }
     }
 }
@@ -235,7 +246,11 @@ impl From<PreparationTask> for spec::PreparationTask {
 
 impl From<spec::ReleaseTask> for ReleaseTask {
     fn from(task: spec::ReleaseTask) -> ReleaseTask {
-        ReleaseTask { spec: task.spec.into(), max_wall_clock: task.max_wall_clock, retention: task.retention }
+        ReleaseTask {
+            spec: task.spec.into(),
+            max_wall_clock: task.max_wall_clock,
+            retention: task.retention,
+        }
     }
 }
 
@@ -283,7 +298,8 @@ impl JobPatch {
 impl ScheduleSpec {
     pub fn split(schedule: spec::ScheduleSpec) -> (ScheduleSpec, Vec<JobExtra>) {
         let (job, extras) = JobSpec::split(schedule.job);
-        let cold = ScheduleCold { display_name: schedule.display_name, metadata: schedule.metadata, job };
+        let cold =
+            ScheduleCold { display_name: schedule.display_name, metadata: schedule.metadata, job };
         (ScheduleSpec { id: schedule.id, recurrence: schedule.recurrence, cold }, extras)
     }
 
@@ -297,7 +313,8 @@ impl ScheduleSpec {
 impl SchedulePatch {
     pub fn split(patch: spec::SchedulePatch) -> (SchedulePatch, Vec<JobExtra>) {
         let (job, extras) = patch.job.map(JobSpec::split).unzip();
-        let released = SchedulePatch { recurrence: patch.recurrence, job, metadata: patch.metadata };
+        let released =
+            SchedulePatch { recurrence: patch.recurrence, job, metadata: patch.metadata };
         (released, extras.unwrap_or_default())
     }
 

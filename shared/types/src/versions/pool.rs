@@ -1,7 +1,9 @@
 //! Pools and their patches in the format of the older releases.
 
 use super::task::StartTask;
-use crate::model::{FillType, JobOrder, MetadataItem, Others, PackageReference, PoolId, Registry, Span};
+use crate::model::{
+    FillType, JobOrder, MetadataItem, Others, PackageReference, PoolId, Registry, Span,
+};
 use crate::spec;
 use serde::{Deserialize, Serialize};
 
@@ -49,13 +51,16 @@ pub struct PoolPatch {
 }
 
 impl PoolSpec {
-    /// Converts a pool spec to the old format: the base spec, and its additional fields in the order that the older releases use.
+    /// Converts a pool spec to the old format: the base spec, and its additional fields in the
+    /// order that the older releases use.
     pub fn split(pool: spec::PoolSpec) -> (PoolSpec, Vec<PoolExtra>) {
         let extras = [
             (!pool.packages.is_empty()).then_some(PoolExtra::Packages(pool.packages)),
             (!pool.registries.is_empty()).then_some(PoolExtra::Registries(pool.registries)),
-            pool.auto_scale
-                .map(|it| PoolExtra::AutoScale { formula: it.formula, interval_ms: it.interval_ms }),
+            pool.auto_scale.map(|it| PoolExtra::AutoScale {
+                formula: it.formula,
+                interval_ms: it.interval_ms,
+            }),
         ];
         let released = PoolSpec {
             id: pool.id,

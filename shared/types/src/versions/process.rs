@@ -1,7 +1,8 @@
-//! A task's [`Process`] in the form of older releases: a shell line around the command, and variables.
+//! A task's [`Process`] in the form of older releases: a shell line around the command, and
+//! variables.
 //!
-//! This is the only converter. The leader uses it for older workers, a worker for an older keeper, and a coordinator for
-//! tasks that it stores below cluster version 11.
+//! This is the only converter. The leader uses it for older workers, a worker for an older keeper,
+//! and a coordinator for tasks that it stores below cluster version 11.
 
 use crate::model::{EnvironmentSetting, OutputTo};
 use crate::spec::TaskSpec;
@@ -19,14 +20,19 @@ const FUNCTIONS: &str = "LOTE_FUNCTIONS";
 /// The property of `others` that holds the process in a worker's record of a running attempt.
 const SAVED: &str = "process";
 const SAVED_ASSIGNMENT: &str = "assignment";
-/// The shell expression for the host name. It falls back to `uname`, because workers before release 8974e15 do not set `LOTE_HOST`.
+/// The shell expression for the host name. It falls back to `uname`, because workers before release
+/// 8974e15 do not set `LOTE_HOST`.
 const HOST: &str = "\"${LOTE_HOST:-$(uname -n)}\"";
-const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un 2>/dev/null || id -u), who cannot \
-                     enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
+const ENTER: &str = "cd -- \"$LOTE_SUBMIT_DIR\" || { echo \"lote: this task runs as $(id -un \
+                     2>/dev/null || id -u), who cannot enter $LOTE_SUBMIT_DIR\" >&2; exit 126; }; ";
 
-/// Replaces the task's process by a command line and variables with the same effect. Leaves other tasks as they are.
+/// Replaces the task's process by a command line and variables with the same effect. Leaves other
+/// tasks as they are.
 pub fn to_shell_line(task: &mut TaskSpec) {
-    let Some(process) = task.process.take().filter(|process| **process != Process::default()) else { return };
+    let Some(process) = task.process.take().filter(|process| **process != Process::default())
+    else {
+        return;
+    };
     let setting = |name: &str, value| EnvironmentSetting { name: name.to_owned(), value };
     let mut variables: Vec<_> = process.variables().collect();
     variables.extend(process.text.clone().map(|text| setting(TEXT_VARIABLE, text)));
@@ -37,7 +43,9 @@ pub fn to_shell_line(task: &mut TaskSpec) {
     task.environment.retain(|old| variables.iter().all(|new| new.name != old.name));
     task.environment.extend(variables);
     if process.folder.is_some() {
-        for file in task.output_files.iter_mut().filter(|file| !file.pattern.starts_with(['/', '$'])) {
+        for file in
+            task.output_files.iter_mut().filter(|file| !file.pattern.starts_with(['/', '$']))
+        {
             file.pattern = format!("${{{FOLDER_VARIABLE}}}/{}", file.pattern);
         }
     }
@@ -53,13 +61,16 @@ fn script(process: &Process, task: &TaskSpec) -> String {
     if let Some(name) = process.start.file().filter(|_| process.text.is_some()) {
         let file = file(name);
         line += &format!(
-            "printf %s \"${TEXT_VARIABLE}\" > {file} && chmod 700 {file} || exit 126; unset {TEXT_VARIABLE}; "
+            "printf %s \"${TEXT_VARIABLE}\" > {file} && chmod 700 {file} || exit 126; unset \
+             {TEXT_VARIABLE}; "
         );
     }
     line.extend(process.umask.map(|umask| format!("umask {umask:03o}; ")));
     line.extend(process.folder.as_ref().map(|_| ENTER));
     line.extend(
-        process.output_of(task.id.as_str()).map(|to| redirect(&to, task.earlier_output_suffix().as_deref())),
+        process
+            .output_of(task.id.as_str())
+            .map(|to| redirect(&to, task.earlier_output_suffix().as_deref())),
     );
     if process.checks_tmpdir {
         line += "[ -d \"$TMPDIR\" ] || unset TMPDIR; ";
@@ -80,35 +91,40 @@ fn script(process: &Process, task: &TaskSpec) -> String {
         format!("exec {program}\"$@\"{input}")
     } else {
         format!(
-            "set -- {program}\"$@\"; eval \"set -- ${FUNCTIONS} \\\"\\$@\\\"\"; unset {FUNCTIONS}; exec env \"$@\"{input}"
+            "set -- {program}\"$@\"; eval \"set -- ${FUNCTIONS} \\\"\\$@\\\"\"; unset \
+             {FUNCTIONS}; exec env \"$@\"{input}"
         )
     }
 }
 
-/// Checks that the working directory has the listed files, unchanged, and no others. The list is then removed, so that the
-/// command sees only its own files.
+/// Checks that the working directory has the listed files, unchanged, and no others. The list is
+/// then removed, so that the command sees only its own files.
 fn compare(FileSums { hash, count }: &FileSums) -> String {
     format!(
-        "(cd \"$AZ_BATCH_TASK_WORKING_DIR\" && [ \"$(sha256sum < {SUMS_FILE})\" = \"{hash}  -\" ] && \
-         [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS_FILE} >/dev/null && rm -f {SUMS_FILE}) || \
-         {{ echo 'lote: files were changed on their way' >&2; exit 126; }}; ",
+        "(cd \"$AZ_BATCH_TASK_WORKING_DIR\" && [ \"$(sha256sum < {SUMS_FILE})\" = \"{hash}  -\" ] \
+         && [ \"$(find . -type f | wc -l)\" -eq {} ] && sha256sum -c {SUMS_FILE} >/dev/null && rm \
+         -f {SUMS_FILE}) || {{ echo 'lote: files were changed on their way' >&2; exit 126; }}; ",
         u64::from(*count) + 1
     )
 }
 
-/// Builds the shell code that redirects the output. The shell opens the files itself: a worker of 8974e15 would open them without the
-/// umask, and older workers not at all.
+/// Builds the shell code that redirects the output. The shell opens the files itself: a worker of
+/// 8974e15 would open them without the umask, and older workers not at all.
 fn redirect(to: &OutputTo, suffix: Option<&str>) -> String {
     let word = |path: &str| path.split("%N").map(quote).collect::<Vec<_>>().join(HOST);
     let mut line = String::new();
     for path in to.paths() {
-        let folder = path.rsplit_once('/').map(|(folder, _)| folder).filter(|folder| !folder.is_empty());
-        line.extend(folder.map(word).map(|folder| format!("[ -d {folder} ] || mkdir -p {folder}; ")));
+        let folder =
+            path.rsplit_once('/').map(|(folder, _)| folder).filter(|folder| !folder.is_empty());
+        line.extend(
+            folder.map(word).map(|folder| format!("[ -d {folder} ] || mkdir -p {folder}; ")),
+        );
         if let Some(suffix) = suffix.filter(|_| !to.append) {
             let path = word(path);
             line += &format!("[ -f {path} ] && [ ! -L {path} ] && mv -f {path} {path}{suffix}; ");
         }
-        line += &format!("true {} {} || exit 126; ", if to.append { ">>" } else { ">" }, word(path));
+        line +=
+            &format!("true {} {} || exit 126; ", if to.append { ">>" } else { ">" }, word(path));
     }
     line.extend(to.stdout.as_deref().map(|path| format!("exec >> {}; ", word(path))));
     line.extend(to.stderr.as_deref().map(|path| format!("exec 2>> {}; ", word(path))));
@@ -137,13 +153,15 @@ fn ulimit(limit: Limit, value: Option<u64>) -> String {
     format!("{{ ulimit -S -{option} {value} || ulimit -S {otherwise}; }} 2>/dev/null; ")
 }
 
-/// Moves the process and the assignment into `others`, for a worker's record of a running attempt, which has the format of older releases.
+/// Moves the process and the assignment into `others`, for a worker's record of a running attempt,
+/// which has the format of older releases.
 pub(super) fn save(task: &mut TaskSpec) {
     if let Some(assignment) = task.assignment.take() {
         task.others.set(SAVED_ASSIGNMENT, serde_json::to_value(assignment).unwrap_or_default());
     }
     let Some(process) = task.process.take() else { return };
-    // The process has already started, so save only the settings for its output locations and its warning signal.
+    // The process has already started, so save only the settings for its output locations and its
+    // warning signal.
     let Process { folder, output, slurm, warns_of_requeue, .. } = *process;
     let kept = Process { folder, output, slurm, warns_of_requeue, ..Process::default() };
     task.others.set(SAVED, serde_json::to_value(kept).unwrap_or_default());
@@ -181,8 +199,11 @@ mod tests {
     #[test]
     fn a_record_of_an_attempt_keeps_the_places_of_its_results() {
         let folder = Some("/a".to_owned());
-        let assignment =
-            Some(Box::new(crate::model::Assignment { job: 3, outlives_lease: true, ..Default::default() }));
+        let assignment = Some(Box::new(crate::model::Assignment {
+            job: 3,
+            outlives_lease: true,
+            ..Default::default()
+        }));
         let before = TaskSpec { assignment, ..task("x", Process { folder, ..Process::default() }) };
         let mut saved = before.clone();
         save(&mut saved);

@@ -1,4 +1,5 @@
-//! The options of a job from Slurm's commands as release 8974e15 stores them: JSON text in the job's metadata.
+//! The options of a job from Slurm's commands as release 8974e15 stores them: JSON text in the
+//! job's metadata.
 
 use crate::model::MetadataItem;
 use crate::spec::slurm::Order;
@@ -9,7 +10,10 @@ use std::borrow::Cow;
 pub const METADATA: &str = "slurm";
 
 pub fn metadata_item(order: &Order) -> MetadataItem {
-    MetadataItem { name: METADATA.to_owned(), value: serde_json::to_string(order).unwrap_or_default() }
+    MetadataItem {
+        name: METADATA.to_owned(),
+        value: serde_json::to_string(order).unwrap_or_default(),
+    }
 }
 
 impl JobSpec {
@@ -20,7 +24,8 @@ impl JobSpec {
     /// The options of a job from Slurm's commands, whichever build stored them.
     pub fn slurm_order(&self) -> Option<Cow<'_, Order>> {
         match (self.slurm.as_deref(), self.order_in_metadata()) {
-            // Take these three fields from the metadata, where `scontrol update` of release 8974e15 writes them for any job.
+            // Take these three fields from the metadata, where `scontrol update` of release 8974e15
+            // writes them for any job.
             (Some(own), Some(Order { comment, account, qos, .. })) => {
                 Some(Cow::Owned(Order { comment, account, qos, ..own.clone() }))
             }
@@ -28,13 +33,17 @@ impl JobSpec {
         }
     }
 
-    /// The patch that replaces the job's options, in the place from which [`JobSpec::slurm_order`] reads them.
+    /// The patch that replaces the job's options, in the place from which [`JobSpec::slurm_order`]
+    /// reads them.
     pub fn patch_of_order(&self, order: Order) -> JobPatch {
         if self.slurm.is_some() && self.order_in_metadata().is_none() {
             return JobPatch { slurm: Some(Box::new(order)), ..JobPatch::default() };
         }
         let others = self.metadata.iter().filter(|item| item.name != METADATA).cloned();
-        JobPatch { metadata: Some(others.chain([metadata_item(&order)]).collect()), ..JobPatch::default() }
+        JobPatch {
+            metadata: Some(others.chain([metadata_item(&order)]).collect()),
+            ..JobPatch::default()
+        }
     }
 
     /// Moves the options into the metadata, for a cluster below version 11.
@@ -51,7 +60,8 @@ mod tests {
     #[test]
     fn options_are_read_and_changed_in_either_form() {
         let order = Order { user: "anna".to_owned(), ..Order::default() };
-        let commented = |comment: &str| Order { comment: Some(comment.to_owned()), ..order.clone() };
+        let commented =
+            |comment: &str| Order { comment: Some(comment.to_owned()), ..order.clone() };
         let plain = JobSpec::new(JobId::new("j").unwrap(), PoolId::new("p").unwrap());
         let new = JobSpec { slurm: Some(Box::new(order.clone())), ..plain.clone() };
         let mut released = new.clone();

@@ -54,7 +54,8 @@ struct ResourceFile {
     file_mode: u32,
 }
 
-/// The source of a resource file. Where the old format has no list of extras, a task's container is encoded as its last resource file.
+/// The source of a resource file. Where the old format has no list of extras, a task's container is
+/// encoded as its last resource file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum ResourceSource {
     HttpUrl(String),
@@ -68,7 +69,8 @@ enum ResourceSource {
 }
 
 impl TaskSpec {
-    /// Converts the spec of a task or job manager task to the old format: the base spec, and its additional fields in the old order.
+    /// Converts the spec of a task or job manager task to the old format: the base spec, and its
+    /// additional fields in the old order.
     pub fn split(mut task: spec::TaskSpec) -> (TaskSpec, Vec<TaskExtra>) {
         let mut extras = Vec::new();
         extras.extend(task.has_token.then_some(TaskExtra::Token));
@@ -83,7 +85,8 @@ impl TaskSpec {
             }
         }));
         extras.extend(task.multi_instance.take().map(|settings| {
-            let spec::MultiInstance { instances, coordination_command, common_files, .. } = *settings;
+            let spec::MultiInstance { instances, coordination_command, common_files, .. } =
+                *settings;
             let common_files = all(common_files);
             TaskExtra::MultiInstance(Box::new(MultiInstance {
                 instances,
@@ -100,12 +103,15 @@ impl TaskSpec {
             match extra {
                 TaskExtra::Token => task.has_token = true,
                 TaskExtra::Packages(packages) => task.packages = packages,
-                TaskExtra::Container(settings) => task.container = Some(Box::new((*settings).into())),
+                TaskExtra::Container(settings) => {
+                    task.container = Some(Box::new((*settings).into()))
+                }
                 TaskExtra::ContainerWith(container) => task.container = Some(container),
                 TaskExtra::MultiInstance(settings) => {
                     let MultiInstance { instances, coordination_command, common_files } = *settings;
                     let (common_files, _) = without_container(common_files);
-                    let settings = spec::MultiInstance { instances, coordination_command, common_files };
+                    let settings =
+                        spec::MultiInstance { instances, coordination_command, common_files };
                     task.multi_instance = Some(Box::new(settings));
                 }
             }
@@ -114,7 +120,8 @@ impl TaskSpec {
     }
 }
 
-/// Converts to the old format without extras, used for job preparation and release tasks and for all tasks sent to hosts.
+/// Converts to the old format without extras, used for job preparation and release tasks and for
+/// all tasks sent to hosts.
 impl From<spec::TaskSpec> for TaskSpec {
     fn from(task: spec::TaskSpec) -> TaskSpec {
         TaskSpec {
@@ -182,7 +189,9 @@ impl From<model::ResourceFile> for ResourceFile {
         let source = match file.source {
             Today::HttpUrl(url) => ResourceSource::HttpUrl(url),
             Today::ContainerUrl { url, prefix } => ResourceSource::ContainerUrl { url, prefix },
-            Today::AutoStorage { container, prefix } => ResourceSource::AutoStorage { container, prefix },
+            Today::AutoStorage { container, prefix } => {
+                ResourceSource::AutoStorage { container, prefix }
+            }
             Today::Package { application, version, url } => {
                 ResourceSource::Package { application, version, url }
             }
@@ -193,7 +202,10 @@ impl From<model::ResourceFile> for ResourceFile {
     }
 }
 
-fn with_container(files: Vec<model::ResourceFile>, container: Option<Box<Container>>) -> Vec<ResourceFile> {
+fn with_container(
+    files: Vec<model::ResourceFile>,
+    container: Option<Box<Container>>,
+) -> Vec<ResourceFile> {
     let mut files = all(files);
     files.extend(container.map(|container| {
         let source = if container.is_plain() {
@@ -201,12 +213,18 @@ fn with_container(files: Vec<model::ResourceFile>, container: Option<Box<Contain
         } else {
             ResourceSource::ContainerWith(container)
         };
-        ResourceFile { source, file_path: String::new(), file_mode: model::ResourceFile::DEFAULT_MODE }
+        ResourceFile {
+            source,
+            file_path: String::new(),
+            file_mode: model::ResourceFile::DEFAULT_MODE,
+        }
     }));
     files
 }
 
-fn without_container(files: Vec<ResourceFile>) -> (Vec<model::ResourceFile>, Option<Box<Container>>) {
+fn without_container(
+    files: Vec<ResourceFile>,
+) -> (Vec<model::ResourceFile>, Option<Box<Container>>) {
     use model::ResourceSource as Today;
     let mut real = Vec::with_capacity(files.len());
     let mut found = None;
@@ -214,7 +232,9 @@ fn without_container(files: Vec<ResourceFile>) -> (Vec<model::ResourceFile>, Opt
         let source = match source {
             ResourceSource::HttpUrl(url) => Today::HttpUrl(url),
             ResourceSource::ContainerUrl { url, prefix } => Today::ContainerUrl { url, prefix },
-            ResourceSource::AutoStorage { container, prefix } => Today::AutoStorage { container, prefix },
+            ResourceSource::AutoStorage { container, prefix } => {
+                Today::AutoStorage { container, prefix }
+            }
             ResourceSource::Package { application, version, url } => {
                 Today::Package { application, version, url }
             }

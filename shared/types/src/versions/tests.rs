@@ -1,4 +1,5 @@
-//! Tests of the conversions. The recorded logs check the bytes of stored forms; `cargo xtask test released` checks those of messages.
+//! Tests of the conversions. The recorded logs check the bytes of stored forms;
+//! `cargo xtask test released` checks those of messages.
 
 use super::host::{HostMessage, LeaderMessage};
 use super::job::ScheduleSpec;
@@ -27,7 +28,8 @@ fn the_released_forms_hold_every_member_that_the_releases_had() {
 
 #[test]
 fn a_released_host_gets_the_shortest_message_that_holds_its_tasks() {
-    let share = Grant { resources: Resources { cores: 2, ..Resources::default() }, ..Grant::default() };
+    let share =
+        Grant { resources: Resources { cores: 2, ..Resources::default() }, ..Grant::default() };
     let cases = [
         (Part::Whole, Grant::default(), "Chunk"),
         (Part::Application, Grant::default(), "Parts"),
@@ -45,8 +47,11 @@ fn a_released_host_gets_the_shortest_message_that_holds_its_tasks() {
             grant,
             spec: spec::TaskSpec { container: Some(container()), ..plain_task() },
         };
-        let run =
-            today::LeaderMessage::Run(today::TaskChunk { node: NODE, jobs: Vec::new(), tasks: vec![launch] });
+        let run = today::LeaderMessage::Run(today::TaskChunk {
+            node: NODE,
+            jobs: Vec::new(),
+            tasks: vec![launch],
+        });
         let released = LeaderMessage::for_host(run.clone(), &host(false)).unwrap();
         assert!(format!("{released:?}").starts_with(expected), "{released:?}");
         assert_eq!(released.into_today(), Some(run));
@@ -65,8 +70,11 @@ fn the_first_release_gets_nothing_that_it_cannot_decode() {
 #[test]
 fn a_released_leader_gets_one_message_for_each_kind_of_fact_that_it_knows() {
     let usage = Usage { user_ms: 5, ..Usage::default() };
-    let facts =
-        AttemptFacts { usage: Some(usage), peak_mib: Some(7), ..AttemptFacts::of_others("{}".into()) };
+    let facts = AttemptFacts {
+        usage: Some(usage),
+        peak_mib: Some(7),
+        ..AttemptFacts::of_others("{}".into())
+    };
     let message = today::HostMessage::Facts { node: NODE, attempts: vec![(ATTEMPT, facts)] };
     let used = HostMessage::Used { node: NODE, attempts: vec![(ATTEMPT, usage)] };
     let peaked = HostMessage::Peaked { node: NODE, attempts: vec![(ATTEMPT, 7)] };

@@ -145,7 +145,8 @@ fn whoever_forgot_its_vote_does_not_confirm_the_old_leader() {
     rig.cut = BTreeSet::from([0]);
     rig.campaign(2);
     assert!(rig.members[2].leads());
-    // Member 1 loses its disk after voting for member 2. Then the old leader reaches member 1 again.
+    // Member 1 loses its disk after voting for member 2. Then the old leader reaches member 1
+    // again.
     rig.members[1] = Raft::learner(1, 3);
     rig.cut = BTreeSet::from([2]);
     rig.now_ms += 5_000;

@@ -1,5 +1,6 @@
-//! The worker's side of downloading a large file. Like `lote_worker::swarm`, the worker asks the leader for sources, abandons a source that
-//! is silent or has no data for too long, and reports its progress.
+//! The worker's side of downloading a large file. Like `lote_worker::swarm`, the worker asks the
+//! leader for sources, abandons a source that is silent or has no data for too long, and reports
+//! its progress.
 
 use super::{Timer, Worker, WorkerEnvironment};
 use crate::links::FILE;
@@ -47,14 +48,18 @@ impl Worker {
         }
     }
 
-    /// Asks the leader for sources unless a pull is running. Without a session, the worker asks in the next session.
+    /// Asks the leader for sources unless a pull is running. Without a session, the worker asks in
+    /// the next session.
     pub(super) fn want_file(&mut self, bench: &mut WorkerEnvironment) {
         if self.download.waiting.is_empty() || self.download.from.is_some() {
             return;
         }
         let length = u64::from(bench.world.scenario.file_mib()) * MIB;
         let have = u64::from(bench.world.links.held(bench.host.number)) * MIB;
-        self.say_to_plan(bench, Request::Want { content: FILE, length, have, addresses: Vec::new() });
+        self.say_to_plan(
+            bench,
+            Request::Want { content: FILE, length, have, addresses: Vec::new() },
+        );
     }
 
     fn say_to_plan(&mut self, bench: &mut WorkerEnvironment, request: Request) {
@@ -77,7 +82,8 @@ impl Worker {
     }
 
     fn next_source(&mut self, bench: &mut WorkerEnvironment) {
-        let Some(from) = self.download.sources.pop_front().filter(|_| !self.download.waiting.is_empty())
+        let Some(from) =
+            self.download.sources.pop_front().filter(|_| !self.download.waiting.is_empty())
         else {
             return;
         };
@@ -126,9 +132,9 @@ impl Worker {
         }
         bench.world.pieces(coming);
         let held = bench.world.links.held(host);
-        bench
-            .world
-            .note(Source::Host(host), "piece", &held.to_le_bytes(), || format!("{held} from {from:?}"));
+        bench.world.note(Source::Host(host), "piece", &held.to_le_bytes(), || {
+            format!("{held} from {from:?}")
+        });
         if bench.world.links.has_all(host) {
             self.leave_source(bench);
             self.say_to_plan(bench, Request::Done);

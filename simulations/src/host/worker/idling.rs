@@ -12,7 +12,8 @@ use std::ops::Range;
 fn pause_ms(bench: &WorkerEnvironment, context: &Context) -> Range<u64> {
     let attempt = context.work.launch.attempt;
     let longest_ms = job_named(&bench.world.scenario, &context.work.job.job_id).pause_ms;
-    let mut stream = bench.world.random.short_stream("pause", &[attempt.task.0, attempt.attempt.0.into()]);
+    let mut stream =
+        bench.world.random.short_stream("pause", &[attempt.task.0, attempt.attempt.0.into()]);
     let from_ms = stream.between(0, longest_ms / 4);
     from_ms..from_ms + stream.between(0, longest_ms)
 }
@@ -28,7 +29,8 @@ impl Worker {
         let Context { work, started, .. } = &running.context;
         let pause = pause_ms(bench, &running.context);
         let allowed_ms = u64::from(bench.world.scenario.pool.reclaim_idle_s.unwrap_or(0)) * 1_000;
-        let may_end = started.time.plus_ms(pause.start + allowed_ms)..started.time.plus_ms(pause.end);
+        let may_end =
+            started.time.plus_ms(pause.start + allowed_ms)..started.time.plus_ms(pause.end);
         bench.world.oracle.pauses.note(AttemptRef { task: work.owner(), ..attempt }, may_end);
     }
 

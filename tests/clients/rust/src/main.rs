@@ -1,10 +1,11 @@
-//! Tests typical uses of `azure_storage_blob`. `test_blob_others.py` calls this program with a container's signed URL
-//! and a folder of files. The program exits with an error at the first failed check.
+//! Tests typical uses of `azure_storage_blob`. `test_blob_others.py` calls this program with a
+//! container's signed URL and a folder of files. The program exits with an error at the first
+//! failed check.
 
 use azure_core::http::{Body, Etag, RequestContent, Url};
 use azure_storage_blob::models::{
-    BlobClientGetPropertiesResultHeaders, BlobClientUploadOptions, BlobContainerClientListBlobsOptions,
-    BlockLookupList, StorageErrorCode,
+    BlobClientGetPropertiesResultHeaders, BlobClientUploadOptions,
+    BlobContainerClientListBlobsOptions, BlockLookupList, StorageErrorCode,
 };
 use azure_storage_blob::stream::tokio::FileStream;
 use azure_storage_blob::{BlobClient, BlobContainerClient, StorageError};
@@ -55,8 +56,12 @@ async fn blobs(container: &BlobContainerClient) -> Outcome {
     let properties = blob.get_properties(None).await?;
     assert_eq!(properties.content_type()?.as_deref(), Some("text/plain"));
     assert_eq!(properties.metadata()?.get("k").map(String::as_str), Some("v"));
-    let once = BlobClientUploadOptions { if_none_match: Some(Etag::from("*")), ..Default::default() };
-    assert_eq!(code(blob.upload(content(), Some(once)).await)?, Some(StorageErrorCode::BlobAlreadyExists));
+    let once =
+        BlobClientUploadOptions { if_none_match: Some(Etag::from("*")), ..Default::default() };
+    assert_eq!(
+        code(blob.upload(content(), Some(once)).await)?,
+        Some(StorageErrorCode::BlobAlreadyExists)
+    );
     assert_eq!(bytes(&blob).await?, b"hello");
     blob.delete(None).await?;
     assert!(!blob.exists().await?);
@@ -71,7 +76,8 @@ async fn blocks(container: &BlobContainerClient) -> Outcome {
     for id in ids {
         staged.stage_block(id, 100_000, RequestContent::from(vec![id[0]; 100_000]), None).await?;
     }
-    let list = BlockLookupList { latest: Some(ids.map(|id| id.to_vec()).to_vec()), ..Default::default() };
+    let list =
+        BlockLookupList { latest: Some(ids.map(|id| id.to_vec()).to_vec()), ..Default::default() };
     staged.commit_block_list(list.try_into()?, None).await?;
     let expected: Vec<u8> = ids.iter().flat_map(|id| vec![id[0]; 100_000]).collect();
     assert!(bytes(&blob).await? == expected);
@@ -90,7 +96,10 @@ async fn names(container: &BlobContainerClient) -> Outcome {
         "odd/[z]",
     ];
     for name in odd {
-        container.blob_client(name).upload(RequestContent::from(name.as_bytes().to_vec()), None).await?;
+        container
+            .blob_client(name)
+            .upload(RequestContent::from(name.as_bytes().to_vec()), None)
+            .await?;
     }
     let options = BlobContainerClientListBlobsOptions {
         prefix: Some("odd/".to_owned()),

@@ -2,7 +2,8 @@
 
 use super::KeeperFeatures;
 use super::forms::{
-    BaseSpawn, Confinement, ReleasedRequest, SpawnLimits, SpawnTerminal, StartOptions, UserAndCleanUp,
+    BaseSpawn, Confinement, ReleasedRequest, SpawnLimits, SpawnTerminal, StartOptions,
+    UserAndCleanUp,
 };
 use crate::process::ProcessSpec;
 use crate::users::is_pool_id;
@@ -24,7 +25,8 @@ pub fn to_released(request: Request, keeper: KeeperFeatures) -> io::Result<Relea
     })
 }
 
-/// Chooses the request that carries as much of `spec` as the keeper supports. The worker refuses a task that cannot do without the rest.
+/// Chooses the request that carries as much of `spec` as the keeper supports. The worker refuses a
+/// task that cannot do without the rest.
 fn released_spawn(spec: ProcessSpec, keeper: KeeperFeatures) -> io::Result<ReleasedRequest> {
     let (base, options) = split(spec);
     if keeper.level > 0 {
@@ -33,7 +35,12 @@ fn released_spawn(spec: ProcessSpec, keeper: KeeperFeatures) -> io::Result<Relea
 
     let StartOptions { more, terms, is_bound, terminal, .. } = options;
     Ok(if let Some(TerminalSize { rows, columns }) = terminal {
-        ReleasedRequest::SpawnInTerminal(base, more, terms, SpawnTerminal { rows, columns, is_bound })
+        ReleasedRequest::SpawnInTerminal(
+            base,
+            more,
+            terms,
+            SpawnTerminal { rows, columns, is_bound },
+        )
     } else if keeper.no_new_privs && is_bound {
         ReleasedRequest::SpawnBound(base, more, terms)
     } else if keeper.limits && terms != SpawnLimits::default() {
@@ -96,11 +103,18 @@ pub fn from_released(request: ReleasedRequest) -> io::Result<Request> {
         ReleasedRequest::Start(base, text) => start(base, serde_json::from_str(&text)?),
         ReleasedRequest::Spawn(base) => start(base, plain),
         ReleasedRequest::SpawnWith(base, more) => start(base, StartOptions { more, ..plain }),
-        ReleasedRequest::SpawnOn(base, more, terms) => start(base, StartOptions { more, terms, ..plain }),
+        ReleasedRequest::SpawnOn(base, more, terms) => {
+            start(base, StartOptions { more, terms, ..plain })
+        }
         ReleasedRequest::SpawnBound(base, more, terms) => {
             start(base, StartOptions { more, terms, is_bound: true, ..plain })
         }
-        ReleasedRequest::SpawnInTerminal(base, more, terms, SpawnTerminal { rows, columns, is_bound }) => {
+        ReleasedRequest::SpawnInTerminal(
+            base,
+            more,
+            terms,
+            SpawnTerminal { rows, columns, is_bound },
+        ) => {
             let terminal = Some(TerminalSize { rows, columns });
             start(base, StartOptions { more, terms, is_bound, terminal, ..plain })
         }

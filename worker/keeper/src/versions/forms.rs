@@ -1,4 +1,5 @@
-//! The requests of the releases up to 7732dae. **Frozen**, in the order and the names of all fields and variants.
+//! The requests of the releases up to 7732dae. **Frozen**, in the order and the names of all fields
+//! and variants.
 
 use crate::mounts::NamespacePlan;
 use crate::process::UserSetup;

@@ -1,7 +1,8 @@
 //! How a worker and a keeper learn each other's features.
 //!
-//! The worker does not know the keeper's build yet, so it greets with the requests of the first release. It acknowledges keys that no
-//! attempt has. A keeper answers the keys that it knows, and the others have no effect.
+//! The worker does not know the keeper's build yet, so it greets with the requests of the first
+//! release. It acknowledges keys that no attempt has. A keeper answers the keys that it knows, and
+//! the others have no effect.
 
 use super::forms::ReleasedRequest;
 use crate::process::LEVEL;

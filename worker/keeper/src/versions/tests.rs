@@ -79,10 +79,18 @@ fn each_setting_reaches_a_keeper_of_8974e15_by_its_request() {
             "140000000101010800000000000000000101020301016100",
         ),
         (
-            ProcessSpec { memory_mib: Some(5), cores: vec![1], supplementary_groups: vec![2], ..empty() },
+            ProcessSpec {
+                memory_mib: Some(5),
+                cores: vec![1],
+                supplementary_groups: vec![2],
+                ..empty()
+            },
             "15000000010101090000000000000000000000010501010102",
         ),
-        (ProcessSpec { no_new_privs: true, ..empty() }, "120000000101010a0000000000000000000000000000"),
+        (
+            ProcessSpec { no_new_privs: true, ..empty() },
+            "120000000101010a0000000000000000000000000000",
+        ),
         (
             ProcessSpec { no_new_privs: true, terminal, ..empty() },
             "150000000101010b0000000000000000000000000000185001",
@@ -138,7 +146,8 @@ fn a_pools_user_from_a_released_worker_gets_no_new_privs() {
 
 #[test]
 fn a_batch_that_exceeds_a_frame_is_split() {
-    let batch = vec![start(ProcessSpec { arguments: vec!["x".repeat(100_000)], ..plain_process() }); 200];
+    let batch =
+        vec![start(ProcessSpec { arguments: vec!["x".repeat(100_000)], ..plain_process() }); 200];
     for level in 0..=LEVEL {
         assert!(read_all(&keeper(level).encode(&batch).unwrap()) == batch, "level {level}");
     }

@@ -1,7 +1,9 @@
-//! What comes before an attempt counts as started: the machine's health, the prolog, and a look at the task's folder.
+//! What comes before an attempt counts as started: the machine's health, the prolog, and a look at
+//! the task's folder.
 //!
-//! The leader hears of the start only afterwards. If the worker restarts before that, the leader sends the same attempt again, so a task
-//! that must not run twice does not fail without having run.
+//! The leader hears of the start only afterwards. If the worker restarts before that, the leader
+//! sends the same attempt again, so a task that must not run twice does not fail without having
+//! run.
 
 use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
 use crate::attempt::machine::{Effects, Input};
@@ -30,17 +32,20 @@ pub(super) struct Admission {
 }
 
 impl AttemptActor {
-    /// The job to name to the hooks. They run for attempts that take a slot, and so once on each machine of a task.
+    /// The job to name to the hooks. They run for attempts that take a slot, and so once on each
+    /// machine of a task.
     fn hook_job(&self) -> Option<HookJob> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
-        (work.launch.slots > 0).then(|| self.subject.assignment().map(HookJob::from).unwrap_or_default())
+        (work.launch.slots > 0)
+            .then(|| self.subject.assignment().map(HookJob::from).unwrap_or_default())
     }
 
     fn needed_folder(&self) -> Option<&String> {
         self.subject.assignment()?.needed_folder.as_ref()
     }
 
-    /// Whether the start is reported only with the process, because downloads too are lost when the worker restarts.
+    /// Whether the start is reported only with the process, because downloads too are lost when the
+    /// worker restarts.
     fn starts_with_process(&self) -> bool {
         self.subject.assignment().is_some_and(|task| task.runs_once)
     }
@@ -71,7 +76,9 @@ impl AttemptActor {
     }
 
     fn admit(&mut self, ctx: &mut Context<Self>) {
-        let (AttemptSubject::Task(work), Some(job)) = (&self.subject, self.hook_job()) else { return };
+        let (AttemptSubject::Task(work), Some(job)) = (&self.subject, self.hook_job()) else {
+            return;
+        };
         let host = Arc::clone(&self.host);
         let key = self.key();
         let task = work.owner();
@@ -117,7 +124,8 @@ impl AttemptActor {
             self.hook_job().is_some_and(|job| self.host.hooks.adopt(&self.key(), &job));
     }
 
-    /// Returns the run of the epilog, if the attempt needs one. After an unfinished prolog it may fail, as it may find nothing to undo.
+    /// Returns the run of the epilog, if the attempt needs one. After an unfinished prolog it may
+    /// fail, as it may find nothing to undo.
     pub(super) fn epilog(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Admission { is_pending, needs_epilog, .. } = self.admission;
         let is_due = needs_epilog || (is_pending && self.host.hooks.is_epilog_owed(&self.key()));
@@ -133,7 +141,11 @@ impl AttemptActor {
 }
 
 /// Checks that the task's user can enter the folder on this machine.
-async fn check_folder(host: &HostContext, folder: &str, user: Option<User>) -> Result<(), AttemptOutcome> {
+async fn check_folder(
+    host: &HostContext,
+    folder: &str,
+    user: Option<User>,
+) -> Result<(), AttemptOutcome> {
     let name = user.as_ref().map_or(&host.user, |user| &user.name).clone();
     // Looking up `.` takes the same rights as entering the folder.
     let inside = Path::new(folder).join(".");
@@ -148,8 +160,10 @@ async fn check_folder(host: &HostContext, folder: &str, user: Option<User>) -> R
         Err(_) => "its file system does not answer".to_owned(),
     };
 
-    let reason = format!("this task runs as {name} on {}, who cannot enter {folder}: {why}", host.name);
-    let lack = if host.known_folders.contains(folder) { SetupLack::KnownFolder } else { SetupLack::Path };
+    let reason =
+        format!("this task runs as {name} on {}, who cannot enter {folder}: {why}", host.name);
+    let lack =
+        if host.known_folders.contains(folder) { SetupLack::KnownFolder } else { SetupLack::Path };
     Err(AttemptOutcome::SetupFailed(Box::new(SetupFailure {
         exit_code: CANNOT_RUN,
         upload: None,

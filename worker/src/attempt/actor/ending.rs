@@ -1,4 +1,5 @@
-//! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the outcome to the node.
+//! Handles the end of an attempt: cleans up on the machine, runs the epilog, and reports the
+//! outcome to the node.
 
 use super::{AttemptActor, AttemptSubject, Done};
 use crate::attempt::traces::SetupStep;
@@ -8,7 +9,12 @@ use lote_shared::model::{AttemptOutcome, Others, SetupFailure, SetupLack};
 use lote_shared::protocol::host::Part;
 
 impl AttemptActor {
-    pub(super) fn finish(&mut self, outcome: AttemptOutcome, survivors: u32, ctx: &mut Context<Self>) {
+    pub(super) fn finish(
+        &mut self,
+        outcome: AttemptOutcome,
+        survivors: u32,
+        ctx: &mut Context<Self>,
+    ) {
         if std::mem::replace(&mut self.done, true) {
             return;
         }
@@ -46,20 +52,23 @@ impl AttemptActor {
             OptionFuture::from(epilog).await;
             (outcome, result)
         };
-        ctx.spawn(
-            work.into_actor(self)
-                .map(move |(outcome, result), actor, ctx| actor.report(outcome, survivors, result, ctx)),
-        );
+        ctx.spawn(work.into_actor(self).map(move |(outcome, result), actor, ctx| {
+            actor.report(outcome, survivors, result, ctx)
+        }));
     }
 
-    /// Distinguishes a failed setup from an exit of the task's program, and records the folder in which the program ran.
+    /// Distinguishes a failed setup from an exit of the task's program, and records the folder in
+    /// which the program ran.
     fn look_at_setup(&self, outcome: AttemptOutcome) -> AttemptOutcome {
         let AttemptOutcome::Exited { exit_code, upload } = outcome else { return outcome };
         let known = &self.host.known_folders;
         let folder = self.process().and_then(|process| process.folder.as_deref());
         let lack = match self.failed_step {
             None => {
-                folder.into_iter().filter(|_| self.mounted().is_none()).for_each(|folder| known.add(folder));
+                folder
+                    .into_iter()
+                    .filter(|_| self.mounted().is_none())
+                    .for_each(|folder| known.add(folder));
                 return AttemptOutcome::Exited { exit_code, upload };
             }
             Some(SetupStep::Folder) if folder.is_some_and(|folder| known.contains(folder)) => {
@@ -79,7 +88,8 @@ impl AttemptActor {
         result: Option<Others>,
         ctx: &mut Context<Self>,
     ) {
-        // Release the reserved resources before the leader learns of the end and assigns them to another attempt.
+        // Release the reserved resources before the leader learns of the end and assigns them to
+        // another attempt.
         self.seat = None;
         let said = match outcome {
             AttemptOutcome::Exited { exit_code: 0, .. } | AttemptOutcome::Killed { .. } => None,

@@ -39,13 +39,16 @@ impl AttemptActor {
         let keys = [self.key()];
         let look = tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys).ok());
         ctx.spawn(
-            look.into_actor(self).map(|measured, actor, _| actor.report_idleness(measured.ok().flatten())),
+            look.into_actor(self)
+                .map(|measured, actor, _| actor.report_idleness(measured.ok().flatten())),
         );
     }
 
     fn report_idleness(&mut self, measured: Option<Measured>) {
         let key = self.key();
-        let (AttemptSubject::Task(work), Some(idling)) = (&self.subject, &mut self.idling) else { return };
+        let (AttemptSubject::Task(work), Some(idling)) = (&self.subject, &mut self.idling) else {
+            return;
+        };
         let node = self.node.grant.node;
         let now = self.host.clock.now();
 
@@ -54,20 +57,26 @@ impl AttemptActor {
         let was_warned = idling.watch.idle().is_some();
         idling.watch.note(
             now,
-            measured.map(|Measured { cpu_percent, cpu_ms, .. }| Activity { unused_ms, cpu_percent, cpu_ms }),
+            measured.map(|Measured { cpu_percent, cpu_ms, .. }| Activity {
+                unused_ms,
+                cpu_percent,
+                cpu_ms,
+            }),
         );
         idling.is_looking = false;
 
         let idle = idling.watch.idle();
         if !was_warned && let Some(span) = idle {
             let left = duration(span.until.since_ms(now.time));
-            let warning =
-                format!("this task leaves its GPUs idle; in {left} it may be ended for a waiting job");
+            let warning = format!(
+                "this task leaves its GPUs idle; in {left} it may be ended for a waiting job"
+            );
             self.host.terminals.notify(&key, &warning);
         }
 
         // Every look is reported, because a change of leader drops messages.
-        let report = IdleReport { attempt: work.launch.attempt, idle, answers: idling.question.take() };
+        let report =
+            IdleReport { attempt: work.launch.attempt, idle, answers: idling.question.take() };
         self.host.outgoing.push(HostMessage::Idle { node, report });
     }
 }

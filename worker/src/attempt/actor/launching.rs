@@ -46,7 +46,9 @@ impl AttemptActor {
 
         let (stdout, stderr) = match self.part() {
             Part::Coordination { number, .. } => coordination::streams(&self.directories, number),
-            Part::Whole | Part::Application => (self.directories.stdout(), self.directories.stderr()),
+            Part::Whole | Part::Application => {
+                (self.directories.stdout(), self.directories.stderr())
+            }
         };
         let mut spec = ProcessSpec {
             key: self.key(),
@@ -91,10 +93,12 @@ impl AttemptActor {
 
     /// Whether set-user-ID programs must grant the process no privileges.
     ///
-    /// A task is in its pool's group, and root in a container may leave such programs in the pool's directories. A `nosuid` mount disables
-    /// them, so a person may then use the machine's own set-user-ID programs, which rootless podman and Apptainer need.
+    /// A task is in its pool's group, and root in a container may leave such programs in the pool's
+    /// directories. A `nosuid` mount disables them, so a person may then use the machine's own
+    /// set-user-ID programs, which rootless podman and Apptainer need.
     fn needs_no_new_privs(&self) -> bool {
-        // In a snapshot, a set-user-ID program would see the user's files at paths that the user chose.
+        // In a snapshot, a set-user-ID program would see the user's files at paths that the user
+        // chose.
         if self.mounted().is_some() {
             return true;
         }
@@ -105,30 +109,39 @@ impl AttemptActor {
                 || self.credentials().is_some_and(|credentials| is_pool_id(credentials.user));
         };
 
-        let is_in_own_folder =
-            self.process().is_some_and(|process| process.folder.is_some() && process.sums.is_none());
+        let is_in_own_folder = self
+            .process()
+            .is_some_and(|process| process.folder.is_some() && process.sums.is_none());
         let is_exempt = person.is_root() || (is_in_own_folder && is_nosuid(&self.host.data_dir));
         serves_people && !is_exempt
     }
 
     pub(super) fn supplementary_groups(&self) -> Vec<u32> {
         match &self.user {
-            Ok(Some(user)) if !self.is_in_container() => [user.groups.clone(), self.gpu_groups()].concat(),
+            Ok(Some(user)) if !self.is_in_container() => {
+                [user.groups.clone(), self.gpu_groups()].concat()
+            }
             _ => Vec::new(),
         }
     }
 
     fn saved_attempt(&self) -> SavedAttempt {
         let started_ms = self.started.ms;
-        let AttemptSubject::Task(work) = &self.subject else { return SavedAttempt::Start { started_ms } };
+        let AttemptSubject::Task(work) = &self.subject else {
+            return SavedAttempt::Start { started_ms };
+        };
 
         let mut launch = work.launch.clone();
-        // A restarted worker recovers the attempt's reserved resources from these environment variables.
+        // A restarted worker recovers the attempt's reserved resources from these environment
+        // variables.
         for (name, value) in self.seat.iter().flat_map(|seat| seat.settings()) {
             launch.spec.environment.push(EnvironmentSetting { name: name.to_owned(), value });
         }
-        if let Some(mounted) = launch.spec.assignment.as_mut().and_then(|task| task.mounted.as_mut()) {
-            // Do not save the snapshot's content list: it may be long, and the snapshot is already unpacked.
+        if let Some(mounted) =
+            launch.spec.assignment.as_mut().and_then(|task| task.mounted.as_mut())
+        {
+            // Do not save the snapshot's content list: it may be long, and the snapshot is already
+            // unpacked.
             mounted.contents = Ok(Default::default());
         }
 
@@ -174,7 +187,11 @@ impl AttemptActor {
     }
 
     /// Replaces the command by a call of the container runtime that runs it.
-    fn wrap_in_container(&self, container: &Container, spec: &mut ProcessSpec) -> Result<(), String> {
+    fn wrap_in_container(
+        &self,
+        container: &Container,
+        spec: &mut ProcessSpec,
+    ) -> Result<(), String> {
         let boot = container::orphans::note_boot(&self.host.data_dir, self.host.boot)
             .map_err(|error| format!("the worker cannot record the container: {error}"))?;
         let label = format!("{boot}/{}", spec.key);
@@ -216,7 +233,8 @@ impl AttemptActor {
         Ok(())
     }
 
-    /// Adds the shell that a coordination command needs, or a task with `outputTo` from Azure's API.
+    /// Adds the shell that a coordination command needs, or a task with `outputTo` from Azure's
+    /// API.
     fn wrap_in_shell(&self, spec: &mut ProcessSpec) -> Result<(), String> {
         let program = spec.arguments.first().cloned().unwrap_or_default();
 
@@ -235,14 +253,14 @@ impl AttemptActor {
     fn terminal_size(&self) -> Result<Option<TerminalSize>, &'static str> {
         let terminal = self.terminal();
         if terminal.is_some() && !self.host.keeper_features.terminals {
-            return Err(
-                "the tasks of this machine are kept by an older build, which has no terminals; it is replaced when none runs",
-            );
+            return Err("the tasks of this machine are kept by an older build, which has no \
+                        terminals; it is replaced when none runs");
         }
         Ok(terminal.map(|terminal| terminal.size))
     }
 
-    /// Fails if the attempt's container is forbidden or unsupported here. Also called before the downloads, to fail early.
+    /// Fails if the attempt's container is forbidden or unsupported here. Also called before the
+    /// downloads, to fail early.
     pub(super) fn check_container(&self) -> Result<(), FailureInfo> {
         if !self.is_in_container() {
             return Ok(());
@@ -250,14 +268,17 @@ impl AttemptActor {
         let refuse = |why: &str| Err(FailureInfo::user("ContainerInvalidSettings", why));
         match self.subject.assignment() {
             Some(Assignment { forbids_containers: true, .. }) => refuse(
-                "People run containers only in pools that have a containerConfiguration; ask an operator for one.",
+                "People run containers only in pools that have a containerConfiguration; ask an \
+                 operator for one.",
             ),
-            // Require a `nosuid` mount: root in a container could leave a set-user-ID program in the node's folders.
+            // Require a `nosuid` mount: root in a container could leave a set-user-ID program in
+            // the node's folders.
             Some(Assignment { owner: Some(_), .. })
                 if rustix::process::geteuid().is_root() && !is_nosuid(&self.host.data_dir) =>
             {
                 refuse(
-                    "People run containers on a root worker only if its data folder is mounted with nosuid; ask an operator.",
+                    "People run containers on a root worker only if its data folder is mounted \
+                     with nosuid; ask an operator.",
                 )
             }
             _ => crate::attempt::container::check(),
@@ -268,7 +289,8 @@ impl AttemptActor {
     pub(super) fn terminal(&self) -> Option<Terminal> {
         match &self.subject {
             AttemptSubject::Task(work)
-                if !matches!(work.launch.part, Part::Coordination { .. }) && !self.is_in_container() =>
+                if !matches!(work.launch.part, Part::Coordination { .. })
+                    && !self.is_in_container() =>
             {
                 Terminal::of(&work.launch.spec.others)
             }
@@ -283,14 +305,16 @@ impl AttemptActor {
         self.host.node_directory(&self.node.grant.node_id).join("private").join(name)
     }
 
-    /// The time limit of an attempt that keeps running after the host's lease expires; see [`ProcessSpec::spared_until_ms`].
+    /// The time limit of an attempt that keeps running after the host's lease expires; see
+    /// [`ProcessSpec::spared_until_ms`].
     fn spared_until_ms(&self) -> Option<u64> {
         let AttemptSubject::Task(work) = &self.subject else { return None };
         let limit_ms = work.launch.wall_clock_ms.unwrap_or(u64::MAX);
         self.outlives_lease().then(|| self.started.ms.saturating_add(limit_ms))
     }
 
-    /// Creates empty stdout and stderr files, so that users can fetch them even though the command never started.
+    /// Creates empty stdout and stderr files, so that users can fetch them even though the command
+    /// never started.
     fn make_empty_streams(&self) {
         let files = [self.directories.stdout(), self.directories.stderr()];
         let make = || files.iter().for_each(|file| drop(File::create_new(file)));

@@ -1,4 +1,5 @@
-//! Gets an attempt's directory ready: creates it, fetches its files, hands it to its user, and checks the files' hashes.
+//! Gets an attempt's directory ready: creates it, fetches its files, hands it to its user, and
+//! checks the files' hashes.
 
 use super::AttemptActor;
 use crate::attempt::machine::Input;
@@ -15,7 +16,8 @@ impl AttemptActor {
     pub(super) fn prepare_directories(&mut self, ctx: &mut Context<Self>) {
         self.note_admitted();
         let directories = self.directories.clone();
-        // Hand the directories to the task's user only once the worker has no more files to put there.
+        // Hand the directories to the task's user only once the worker has no more files to put
+        // there.
         let is_filled = self.resource_files().is_empty()
             && !self.is_in_container()
             && self.mounted().is_none()
@@ -28,15 +30,18 @@ impl AttemptActor {
         let work = tokio::task::spawn_blocking(move || {
             refused.map_or(Ok(()), Err)?;
             if is_application {
-                // Nothing to prepare: the task's coordination attempt has already created and filled the directories.
+                // Nothing to prepare: the task's coordination attempt has already created and
+                // filled the directories.
                 return Ok(());
             }
             directories::prepare(&directories)?;
-            packages.map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
+            packages
+                .map_or(Ok(()), |(folder, group)| directories::prepare_packages(&folder, group))?;
             if is_filled { directories::release(&directories, owner) } else { Ok(()) }
         });
 
-        // Skip the check of the output files if the task runs in a snapshot, where every user has a folder to write to.
+        // Skip the check of the output files if the task runs in a snapshot, where every user has a
+        // folder to write to.
         let output = if self.mounted().is_some() { None } else { self.output_to() };
         let output = output.map(|to| (to, self.user.clone().ok().flatten()));
         let opens_itself = self.process().is_some();
@@ -58,8 +63,8 @@ impl AttemptActor {
         let mut common = self.resource_files().to_vec();
         let directories = self.directories.clone();
         let owner = self.owner();
-        // The coordination attempt has already handed the directories to the task's user, and that attempt's processes are
-        // using them.
+        // The coordination attempt has already handed the directories to the task's user, and that
+        // attempt's processes are using them.
         let is_released = self.part() == Part::Application;
         let files = match self.part() {
             Part::Coordination { common: count, .. } => {

@@ -16,8 +16,11 @@ impl AttemptActor {
     pub(super) fn set_limits(&self, spec: &mut ProcessSpec) {
         // An older keeper would not add cores as they become free.
         spec.shares_cores = self.shares_cores() && self.host.keeper_features.has_confinement();
-        spec.cores =
-            if spec.shares_cores { self.host.machine.shared_cores().borrow().clone() } else { self.cores() };
+        spec.cores = if spec.shares_cores {
+            self.host.machine.shared_cores().borrow().clone()
+        } else {
+            self.cores()
+        };
 
         // A container's runtime limits its memory.
         if self.memory_mib() > 0 && !self.is_in_container() {
@@ -38,8 +41,12 @@ impl AttemptActor {
         }
     }
 
-    /// Reserves the cores and GPUs that `find` chooses. The main command of a multi-node task shares its subtask's reservation.
-    pub(super) fn take_seat(&mut self, find: impl FnOnce(&Machine, Holder, &TaskLaunch) -> Option<Seat>) {
+    /// Reserves the cores and GPUs that `find` chooses. The main command of a multi-node task
+    /// shares its subtask's reservation.
+    pub(super) fn take_seat(
+        &mut self,
+        find: impl FnOnce(&Machine, Holder, &TaskLaunch) -> Option<Seat>,
+    ) {
         let AttemptSubject::Task(work) = &self.subject else { return };
         let machine = &self.host.machine;
         let node = self.node.grant.node;
@@ -68,7 +75,8 @@ impl AttemptActor {
         self.subject.assignment().map(|assignment| assignment.gpus).unwrap_or_default()
     }
 
-    /// The Unix groups of the GPUs' device files, if the attempt may use a GPU. A task that runs as the worker has the worker's groups.
+    /// The Unix groups of the GPUs' device files, if the attempt may use a GPU. A task that runs as
+    /// the worker has the worker's groups.
     pub(super) fn gpu_groups(&self) -> Vec<u32> {
         let may_use_gpus = !self.gpus().is_empty() || self.visible_gpus() != VisibleGpus::Nothing;
         if !may_use_gpus || self.host.task_users == TaskUsers::Worker {
@@ -116,8 +124,8 @@ impl AttemptActor {
         let groups = self.gpu_groups();
         let gpus = self.host.machine.gpus();
         let is_fenced = self.visible_gpus() == VisibleGpus::Nothing || !self.gpus().is_empty();
-        let has_own_group =
-            self.host.task_users != TaskUsers::Worker && self.job_group() != group_of(&self.node.grant);
+        let has_own_group = self.host.task_users != TaskUsers::Worker
+            && self.job_group() != group_of(&self.node.grant);
         ResourceLimits {
             memory_mib: self.memory_mib(),
             cores: self.cores(),
@@ -134,20 +142,25 @@ impl AttemptActor {
     /// See [`ProcessSpec::private_tmp`].
     pub(super) fn private_tmp(&self) -> Result<Option<Vec<PathBuf>>, String> {
         // Skip containers, which already have private temporary folders.
-        let wants_tmp =
-            self.subject.assignment().is_some_and(|task| task.private_tmp) && !self.is_in_container();
+        let wants_tmp = self.subject.assignment().is_some_and(|task| task.private_tmp)
+            && !self.is_in_container();
         if wants_tmp
-            && (!self.host.keeper_features.has_confinement() || !rustix::process::geteuid().is_root())
+            && (!self.host.keeper_features.has_confinement()
+                || !rustix::process::geteuid().is_root())
         {
             return Err(format!(
-                "the pool gives each task its own /tmp, and the keeper on {} is too old for that or not root; `lote pool set {} --private-tmp=false` removes the rule",
+                "the pool gives each task its own /tmp, and the keeper on {} is too old for that \
+                 or not root; `lote pool set {} --private-tmp=false` removes the rule",
                 self.host.name, self.node.grant.pool_id
             ));
         }
 
         let needed = || {
             let folder = self.process().and_then(|process| process.folder.as_ref()).map(Into::into);
-            [self.host.data_dir.clone(), self.host.program.clone().into()].into_iter().chain(folder).collect()
+            [self.host.data_dir.clone(), self.host.program.clone().into()]
+                .into_iter()
+                .chain(folder)
+                .collect()
         };
         Ok(wants_tmp.then(needed))
     }

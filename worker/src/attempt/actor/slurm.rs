@@ -1,4 +1,5 @@
-//! The extra work for a job submitted with Slurm's commands: sends its mails, writes its last output line, and reports its steps.
+//! The extra work for a job submitted with Slurm's commands: sends its mails, writes its last
+//! output line, and reports its steps.
 
 use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
 use crate::attempt::notices::RunEnd;
@@ -21,14 +22,16 @@ impl AttemptActor {
     /// The command that starts a job step inside this attempt for `srun --jobid`.
     pub(super) fn guest_command(&self) -> Option<Vec<String>> {
         let lote = self.host.program.as_str();
-        self.order().map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
+        self.order()
+            .map(|_| [lote, "slurm", "inside", lote, "slurm", "part"].map(str::to_owned).into())
     }
 
     pub(super) fn memory_mark(&self) -> Option<PathBuf> {
         self.subject.is_of_slurm().then(|| self.directories.directory.join(OverMemory::FILE))
     }
 
-    /// Returns an out-of-memory outcome if the job's script exited after a step exceeded its memory limit on another machine.
+    /// Returns an out-of-memory outcome if the job's script exited after a step exceeded its memory
+    /// limit on another machine.
     pub(super) fn over_memory_elsewhere(&self, outcome: &AttemptOutcome) -> Option<AttemptOutcome> {
         let AttemptOutcome::Exited { exit_code, .. } = *outcome else { return None };
         self.order().filter(|(order, _)| order.nodes > 1)?;
@@ -48,7 +51,9 @@ impl AttemptActor {
 
     fn mail(&self, events: &[Event], state: &str) {
         let Some((order, task)) = self.order() else { return };
-        let Some(mail) = order.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else { return };
+        let Some(mail) = order.rare().mail.as_ref().filter(|mail| mail.is_for_any(events)) else {
+            return;
+        };
         let id = match order.array.as_ref().filter(|_| !mail.is_for_each_task) {
             None => order.id(task),
             Some(array) if events == [Event::Begin] && order.index(task) == Some(array.min) => {
@@ -57,7 +62,11 @@ impl AttemptActor {
             // Send nothing here: a separate job sends the mail when the whole array ends.
             Some(_) => return,
         };
-        self.send_mail(order, format!("Slurm Job_id={id} {state}"), &format!("Machine: {}", self.host.name));
+        self.send_mail(
+            order,
+            format!("Slurm Job_id={id} {state}"),
+            &format!("Machine: {}", self.host.name),
+        );
     }
 
     fn send_mail(&self, order: &Order, subject: String, details: &str) {
@@ -67,7 +76,8 @@ impl AttemptActor {
         }
     }
 
-    /// Sends the end-of-job mail. The returned future yields the remaining result properties; await it before reporting the end.
+    /// Sends the end-of-job mail. The returned future yields the remaining result properties; await
+    /// it before reporting the end.
     pub(super) fn close_slurm_job(
         &self,
         outcome: &AttemptOutcome,
@@ -91,7 +101,10 @@ impl AttemptActor {
         {
             return None;
         }
-        let line = end.line().zip(self.written_output().and_then(|to| to.stderr)).zip(self.user.clone().ok());
+        let line = end
+            .line()
+            .zip(self.written_output().and_then(|to| to.stderr))
+            .zip(self.user.clone().ok());
         let root = self.node.layout.root.clone();
         let log = directory.join(steps::LOG);
         let work = tokio::task::spawn_blocking(move || {
@@ -105,7 +118,11 @@ impl AttemptActor {
             result
         });
         Some(async {
-            tokio::time::timeout(TRACES_WITHIN, work).await.ok().and_then(Result::ok).unwrap_or_default()
+            tokio::time::timeout(TRACES_WITHIN, work)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .unwrap_or_default()
         })
     }
 }

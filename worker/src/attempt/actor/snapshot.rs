@@ -1,4 +1,5 @@
-//! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, sends files while it runs, and stores its changes.
+//! The extra work for an attempt that runs in a folder snapshot: prepares its mounts, sends files
+//! while it runs, and stores its changes.
 
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
@@ -18,19 +19,23 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-/// The subfolder of the task's directory that shows the result files while they cannot be uploaded to the cluster.
+/// The subfolder of the task's directory that shows the result files while they cannot be uploaded
+/// to the cluster.
 const UNSAVED: &str = "unsaved";
 
-/// Returns the reason why the snapshot's software environments cannot run on this machine, if any. Blocking.
+/// Returns the reason why the snapshot's software environments cannot run on this machine, if any.
+/// Blocking.
 fn lack(snapshot: &Snapshot) -> Option<String> {
     if let Some(missing) = snapshot.interpreters.iter().find(|path| !Path::new(path).exists()) {
         return Some(format!(
-            "lacks {missing}, which the environment needs; install it there, or use a Python from uv or conda"
+            "lacks {missing}, which the environment needs; install it there, or use a Python from \
+             uv or conda"
         ));
     }
     let (needed, own) = snapshot.libc.zip(libc_version()).filter(|(needed, own)| own < needed)?;
     Some(format!(
-        "has glibc {}.{}, and the environment was made for {}.{}; submit from the oldest system, or use conda",
+        "has glibc {}.{}, and the environment was made for {}.{}; submit from the oldest system, \
+         or use conda",
         own.0, own.1, needed.0, needed.1
     ))
 }
@@ -38,9 +43,8 @@ fn lack(snapshot: &Snapshot) -> Option<String> {
 fn result_kind(outcome: &AttemptOutcome, killed: Option<KillReason>) -> ResultKind {
     match (outcome, killed) {
         (AttemptOutcome::Lost { .. }, _) => ResultKind::Crashed,
-        (AttemptOutcome::Interrupted { .. }, _) | (_, Some(KillReason::Fenced | KillReason::Requeued)) => {
-            ResultKind::Interrupted
-        }
+        (AttemptOutcome::Interrupted { .. }, _)
+        | (_, Some(KillReason::Fenced | KillReason::Requeued)) => ResultKind::Interrupted,
         (AttemptOutcome::Exited { exit_code: 0, .. }, None) => ResultKind::Succeeded,
         _ => ResultKind::Failed,
     }
@@ -66,7 +70,8 @@ impl AttemptActor {
 
     /// Maps a path that the task wrote to the path at which the worker can read the file.
     pub(super) fn as_written(&self, path: String) -> String {
-        self.in_snapshot(&path).map_or(path, |below| self.stage().upper(0).join(below).display().to_string())
+        self.in_snapshot(&path)
+            .map_or(path, |below| self.stage().upper(0).join(below).display().to_string())
     }
 
     pub(super) fn written_output(&self) -> Option<OutputTo> {
@@ -77,11 +82,14 @@ impl AttemptActor {
     fn stage_record(&self) -> Option<StageRecord> {
         let mounted = self.mounted()?;
         let output = self.output_to().unwrap_or_default();
-        let logs =
-            output.paths().filter_map(|path| Some(self.in_snapshot(path)?.into_os_string().into_vec()));
+        let logs = output
+            .paths()
+            .filter_map(|path| Some(self.in_snapshot(path)?.into_os_string().into_vec()));
 
-        let mut facts =
-            ResultFacts { umask: self.process().and_then(|process| process.umask), ..ResultFacts::default() };
+        let mut facts = ResultFacts {
+            umask: self.process().and_then(|process| process.umask),
+            ..ResultFacts::default()
+        };
         if self.subject.is_of_slurm() {
             let error_file = output.stderr.as_ref().and_then(|path| self.in_snapshot(path));
             facts.error_file = error_file.map(|path| path.display().to_string());
@@ -123,26 +131,38 @@ impl AttemptActor {
                 return Ok(Err(lack));
             }
 
-            let record = record.ok_or_else(|| io::Error::other("only a task can run in a snapshot"))?;
+            let record =
+                record.ok_or_else(|| io::Error::other("only a task can run in a snapshot"))?;
             let record = StageRecord { contents: contents.map_err(io::Error::other)?, ..record };
             let needed = vec![host.data_dir.clone(), host.program.clone().into()];
-            Arc::clone(&host.folders).prepare(stage, record, (user, needed), host.retries).await.map(Ok)
+            Arc::clone(&host.folders)
+                .prepare(stage, record, (user, needed), host.retries)
+                .await
+                .map(Ok)
         };
 
-        self.transfer = Some(ctx.spawn(work.into_actor(self).map(|prepared, actor, ctx| match prepared {
-            Ok(Ok(plan)) => {
-                actor.mounts = Some(Box::new(plan));
-                actor.hear(Input::Fetched(Ok(())), ctx);
-            }
-            Ok(Err(lack)) => actor.refuse_environment(&lack, ctx),
-            Err(error) => {
-                let message = format!("the task's folder cannot be set up on {}: {error}", actor.host.name);
-                actor.hear(
-                    Input::Fetched(Err(local_failure(&error, "ResourceDirectoryCreateFailed", message))),
-                    ctx,
-                );
-            }
-        })));
+        self.transfer =
+            Some(ctx.spawn(work.into_actor(self).map(|prepared, actor, ctx| match prepared {
+                Ok(Ok(plan)) => {
+                    actor.mounts = Some(Box::new(plan));
+                    actor.hear(Input::Fetched(Ok(())), ctx);
+                }
+                Ok(Err(lack)) => actor.refuse_environment(&lack, ctx),
+                Err(error) => {
+                    let message = format!(
+                        "the task's folder cannot be set up on {}: {error}",
+                        actor.host.name
+                    );
+                    actor.hear(
+                        Input::Fetched(Err(local_failure(
+                            &error,
+                            "ResourceDirectoryCreateFailed",
+                            message,
+                        ))),
+                        ctx,
+                    );
+                }
+            })));
     }
 
     fn refuse_environment(&mut self, lack: &str, ctx: &mut Context<Self>) {
@@ -172,7 +192,8 @@ impl AttemptActor {
         self.following = Some(ctx.spawn(work.into_actor(self)));
     }
 
-    /// Returns a future that stores the attempt's changed files, however the attempt has ended, and yields any failure.
+    /// Returns a future that stores the attempt's changed files, however the attempt has ended, and
+    /// yields any failure.
     pub(super) fn save_result(
         &self,
         outcome: &AttemptOutcome,
@@ -181,16 +202,24 @@ impl AttemptActor {
         let attempt = record.producer.attempt;
         let unsaved = self.directories.directory.join(UNSAVED);
         let remedy = match self.part() {
-            Part::Coordination { .. } => format!("{} keeps them in {}", self.host.name, unsaved.display()),
+            Part::Coordination { .. } => {
+                format!("{} keeps them in {}", self.host.name, unsaved.display())
+            }
             _ => format!("`lote job files` lists them in `{UNSAVED}`"),
         };
 
         let kind = result_kind(outcome, self.killed);
-        let saving =
-            Arc::clone(&self.host.folders).save((self.stage(), record), kind, unsaved, self.upload_retries());
+        let saving = Arc::clone(&self.host.folders).save(
+            (self.stage(), record),
+            kind,
+            unsaved,
+            self.upload_retries(),
+        );
         Some(async move {
-            let why =
-                format!("the task's files cannot be brought back, and {remedy}: {}", saving.await.err()?);
+            let why = format!(
+                "the task's files cannot be brought back, and {remedy}: {}",
+                saving.await.err()?
+            );
             tracing::warn!(%attempt, "{why}");
             Some(FailureInfo::user(NOT_STORED, why))
         })

@@ -1,4 +1,5 @@
-//! Collects an attempt's environment variables from its job, its task, its reserved resources and its host.
+//! Collects an attempt's environment variables from its job, its task, its reserved resources and
+//! its host.
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::environment::{Sources, environment};
@@ -27,11 +28,15 @@ impl AttemptActor {
             AttemptSubject::Task(work) => {
                 let job = &work.job;
                 let spec = spec.unwrap_or(&work.launch.spec);
-                // Distrust the job's environment: the proof of who submitted the task (voucher) does not always cover the task's job.
+                // Distrust the job's environment: the proof of who submitted the task (voucher)
+                // does not always cover the task's job.
                 let is_vouched = matches!(spec.user_identity, UserIdentity::Person(_));
                 let told = job.environment.iter().filter(|setting| setting.name == AFTER_VARIABLE);
                 of_job = if is_vouched { told.cloned().collect() } else { job.environment.clone() };
-                (Some((job.job_id.as_str(), spec.id.as_str(), of_job.as_slice())), &spec.environment)
+                (
+                    Some((job.job_id.as_str(), spec.id.as_str(), of_job.as_slice())),
+                    &spec.environment,
+                )
             }
             AttemptSubject::Start { task, .. } => (None, &task.environment),
         };
@@ -47,7 +52,12 @@ impl AttemptActor {
         });
 
         if let Some(process) = spec.and_then(|spec| spec.process.as_deref()) {
-            all.extend(process.variables().chain(process.functions.clone()).map(|one| (one.name, one.value)));
+            all.extend(
+                process
+                    .variables()
+                    .chain(process.functions.clone())
+                    .map(|one| (one.name, one.value)),
+            );
             all.extend(process.folder.clone().map(|folder| ("PWD".to_owned(), folder)));
         }
         if let Some(mounted) = self.mounted() {
@@ -65,7 +75,8 @@ impl AttemptActor {
         }
         if let Some(terminal) = self.terminal() {
             let term = Some(terminal.term).filter(|term| !term.is_empty());
-            all.entry("TERM".to_owned()).or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
+            all.entry("TERM".to_owned())
+                .or_insert(term.unwrap_or_else(|| Terminal::TERM_USUAL.to_owned()));
         }
         all
     }

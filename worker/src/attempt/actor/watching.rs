@@ -1,4 +1,5 @@
-//! Watches a running attempt: the marker file of its coordination command, the id file of its container, and its terminal.
+//! Watches a running attempt: the marker file of its coordination command, the id file of its
+//! container, and its terminal.
 
 use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
 use crate::attempt::machine::{Input, ProcessEnd};
@@ -9,11 +10,13 @@ use lote_shared::protocol::host::Part;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How often to poll for a container's id, and for the marker file that signals a coordination command's success.
+/// How often to poll for a container's id, and for the marker file that signals a coordination
+/// command's success.
 const LOOK_FOR_MARK: Duration = Duration::from_millis(50);
 
 impl AttemptActor {
-    /// Returns the path of the marker file that signals the coordination command's success; `None` for other attempts.
+    /// Returns the path of the marker file that signals the coordination command's success; `None`
+    /// for other attempts.
     pub(super) fn mark(&self) -> Option<PathBuf> {
         match (self.part(), self.name) {
             (Part::Coordination { .. }, AttemptName::Task(attempt)) => {
@@ -51,7 +54,8 @@ impl AttemptActor {
             let keeper = self.host.keeper.clone();
             let key = self.key();
             let signal = move |signal| {
-                // Ignore a lost keeper connection: the worker's actors then restart and install a new callback.
+                // Ignore a lost keeper connection: the worker's actors then restart and install a
+                // new callback.
                 let _ = keeper.send(Request::Signal { key: key.clone(), signal });
             };
             self.host.terminals.look_after(self.key(), signal);
@@ -69,7 +73,8 @@ impl AttemptActor {
         }
     }
 
-    /// Reports the container's id to the node, if the runtime has written it. Returns whether polling can stop.
+    /// Reports the container's id to the node, if the runtime has written it. Returns whether
+    /// polling can stop.
     fn tell_container(&self) -> bool {
         let AttemptName::Task(attempt) = self.name else { return true };
         let id = container::id(&self.container_id());
@@ -80,7 +85,8 @@ impl AttemptActor {
         is_told
     }
 
-    /// Turns an exit into `NoContainer` if the runtime failed to create the container, because the exit code is then not the task's.
+    /// Turns an exit into `NoContainer` if the runtime failed to create the container, because the
+    /// exit code is then not the task's.
     pub(super) fn look_for_container(&self, input: Input, said: &str) -> Input {
         match input {
             Input::Process(ProcessEnd::Exited { exit_code, cause: Cause::Itself, .. })

@@ -1,7 +1,8 @@
 //! Makes programs in a container trust the cluster's certificate as well as the CAs of their image.
 //!
-//! Most programs trust only the CA bundle that they are pointed to. So the container gets a bundle with the CAs of its image, the machine
-//! and the cluster. An image's CAs are read once per node, from a container that never starts.
+//! Most programs trust only the CA bundle that they are pointed to. So the container gets a bundle
+//! with the CAs of its image, the machine and the cluster. An image's CAs are read once per node,
+//! from a container that never starts.
 
 use super::options::take;
 use super::text;
@@ -12,12 +13,14 @@ use std::path::Path;
 const INSIDE: &str = "/mnt/batch/trust.pem";
 /// The name of the CA bundle file in the attempt's private directory.
 pub const LIST: &str = "trust.pem";
-/// The name of the file, in the attempt's private directory, with the environment variables that point to the CA bundle.
+/// The name of the file, in the attempt's private directory, with the environment variables that
+/// point to the CA bundle.
 const VARIABLES: &str = "authorities";
 
-/// The script that builds the CA bundle. `$0` is the container runtime, `$1` to `${11}` are the script's parameters, and the rest are the
-/// runtime's arguments. The work runs in a subshell, so that it overwrites no variable of the task. Variables that the image sets are left
-/// out. If the image cannot be inspected, no variables are set, and the runtime reports the error itself.
+/// The script that builds the CA bundle. `$0` is the container runtime, `$1` to `${11}` are the
+/// script's parameters, and the rest are the runtime's arguments. The work runs in a subshell, so
+/// that it overwrites no variable of the task. Variables that the image sets are left out. If the
+/// image cannot be inspected, no variables are set, and the runtime reports the error itself.
 const LOOK: &str = r#"(
 folder=$1 known=$2 images=$3 label=$4 image=$5 config=$6 login=$7 tls=$8 platform=$9 names=${10} inside=${11}
 look() {
@@ -70,7 +73,8 @@ pub struct Authorities<'a> {
     pub images: &'a Path,
 }
 
-/// The runtime's options for access to the image. Each is a single argument, or empty if not needed.
+/// The runtime's options for access to the image. Each is a single argument, or empty if not
+/// needed.
 #[derive(Debug, Default)]
 pub struct Access {
     /// Docker's `--config`.
@@ -79,7 +83,8 @@ pub struct Access {
     pub login: String,
 }
 
-/// The options that give a container its CA bundle. They come first, so that the user's options override them.
+/// The options that give a container its CA bundle. They come first, so that the user's options
+/// override them.
 pub fn options(private: &Path) -> [String; 4] {
     let list = format!("{}:{INSIDE}:ro", text(&private.join(LIST)));
     ["--env-file".to_owned(), text(&private.join(VARIABLES)), "--volume".to_owned(), list]
@@ -104,7 +109,14 @@ pub fn before(
     let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), LOOK.to_owned()];
     command.extend(call.next());
     command.extend([text(private), text(authorities.known), text(authorities.images)]);
-    command.extend([label.to_owned(), image.to_owned(), access.config, access.login, tls, platform]);
+    command.extend([
+        label.to_owned(),
+        image.to_owned(),
+        access.config,
+        access.login,
+        tls,
+        platform,
+    ]);
     command.extend([names, INSIDE.to_owned()]);
     command.extend(call);
     command

@@ -1,4 +1,5 @@
-//! Gives a container exactly the GPUs reserved for its task, overriding the user's options. Does no I/O.
+//! Gives a container exactly the GPUs reserved for its task, overriding the user's options. Does no
+//! I/O.
 
 use super::options::{GPU, take};
 
@@ -9,8 +10,8 @@ const OF_RUNTIME: &str = "NVIDIA_VISIBLE_DEVICES";
 pub struct GpuAccess {
     /// The names of the task's GPUs on the host.
     pub names: Vec<String>,
-    /// Whether the worker detected these GPUs itself. If not, the vendor is unknown, and the container gets the GPUs only if the user's
-    /// options ask for GPUs.
+    /// Whether the worker detected these GPUs itself. If not, the vendor is unknown, and the
+    /// container gets the GPUs only if the user's options ask for GPUs.
     pub are_found: bool,
     /// The device files, if the GPUs are AMD's.
     pub amd_files: Vec<String>,
@@ -20,7 +21,11 @@ pub struct GpuAccess {
 
 impl GpuAccess {
     /// Removes the GPUs from the user's options, and returns the options that replace them.
-    pub fn replace(&self, options: &mut Vec<String>, is_podman: bool) -> Result<Vec<String>, String> {
+    pub fn replace(
+        &self,
+        options: &mut Vec<String>,
+        is_podman: bool,
+    ) -> Result<Vec<String>, String> {
         let asked = [
             take(options, &["--gpus"], |_| true),
             take(options, &["--device"], |name| name.starts_with(GPU)),
@@ -28,10 +33,9 @@ impl GpuAccess {
         let asks = asked.iter().any(|values| !values.is_empty());
         let names_gpus = options.iter().any(|word| word.contains(GPU) || word.contains(OF_RUNTIME));
         if names_gpus || (asks && self.names.is_empty()) {
-            return Err(
-                "containerRunOptions name GPUs that the task does not hold; let its job ask for GPUs"
-                    .to_owned(),
-            );
+            return Err("containerRunOptions name GPUs that the task does not hold; let its job \
+                        ask for GPUs"
+                .to_owned());
         }
         let names = self.names.join(",");
         if names.is_empty() || !self.amd_files.is_empty() || !(asks || self.are_found) {
@@ -64,11 +68,15 @@ mod tests {
 
     #[test]
     fn a_container_gets_the_gpus_of_its_task_and_no_others() {
-        for options in ["--rm", "--gpus all --rm", "--gpus=1 --rm", "--rm --device nvidia.com/gpu=0"] {
+        for options in
+            ["--rm", "--gpus all --rm", "--gpus=1 --rm", "--rm --device nvidia.com/gpu=0"]
+        {
             let expected = "--env=NVIDIA_VISIBLE_DEVICES=1 --device=nvidia.com/gpu=1 --rm";
             assert_eq!(replaced(&["1"], options, true).as_deref(), Ok(expected));
         }
-        assert!(replaced(&["1", "3"], "--gpus all", false).unwrap().ends_with(r#"--gpus="device=1,3""#));
+        assert!(
+            replaced(&["1", "3"], "--gpus all", false).unwrap().ends_with(r#"--gpus="device=1,3""#)
+        );
         assert_eq!(replaced(&[], "", true).as_deref(), Ok("--env=NVIDIA_VISIBLE_DEVICES=void"));
         assert!(replaced(&[], "--gpus all", true).is_err());
         assert!(replaced(&["1"], "-e NVIDIA_VISIBLE_DEVICES=all", false).is_err());

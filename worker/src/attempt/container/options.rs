@@ -21,7 +21,9 @@ impl Here {
             is_podman,
             has_selinux: Path::new("/sys/fs/selinux").exists(),
             // Docker can always pin cores, because its daemon runs as root.
-            has_cores: !is_podman || geteuid().is_root() || controllers().is_none_or(|all| has_cores(&all)),
+            has_cores: !is_podman
+                || geteuid().is_root()
+                || controllers().is_none_or(|all| has_cores(&all)),
         }
     }
 }
@@ -30,13 +32,17 @@ fn has_cores(controllers: &str) -> bool {
     controllers.split_ascii_whitespace().any(|name| name == "cpuset")
 }
 
-/// The cgroup controllers available to rootless containers, if known: usually memory and pids. Podman fails on any other limit. The
-/// containers run under the user's systemd service, if there is one, and not in the worker's cgroup.
+/// The cgroup controllers available to rootless containers, if known: usually memory and pids.
+/// Podman fails on any other limit. The containers run under the user's systemd service, if there
+/// is one, and not in the worker's cgroup.
 fn controllers() -> Option<String> {
     let user = geteuid().as_raw();
     let of_user = format!("/user.slice/user-{user}.slice/user@{user}.service");
     let places = [Some(of_user), crate::keeper::control_group()];
-    let files = places.into_iter().flatten().map(|place| format!("/sys/fs/cgroup{place}/cgroup.controllers"));
+    let files = places
+        .into_iter()
+        .flatten()
+        .map(|place| format!("/sys/fs/cgroup{place}/cgroup.controllers"));
     files.filter_map(|file| fs::read_to_string(file).ok()).next()
 }
 
@@ -82,8 +88,9 @@ const HARMLESS: [&str; 38] = [
     "-w",
 ];
 
-/// The usual directories of CA certificates. Nextflow mounts both in every container, even if they do not exist. They may also hold private
-/// keys, so an untrusted container gets only the listed files.
+/// The usual directories of CA certificates. Nextflow mounts both in every container, even if they
+/// do not exist. They may also hold private keys, so an untrusted container gets only the listed
+/// files.
 const CERTIFICATES: [(&str, &[&str]); 2] = [
     ("/etc/ssl/certs", &["/ca-certificates.crt"]),
     ("/etc/pki", &["/ca-trust/extracted", "/tls/certs/ca-bundle.crt"]),
@@ -94,12 +101,17 @@ const NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 pub const GPU: &str = "nvidia.com/gpu=";
 
 /// Removes the options in `names` whose value satisfies `is_wanted`.
-pub fn take(options: &mut Vec<String>, names: &[&str], is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn take(
+    options: &mut Vec<String>,
+    names: &[&str],
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<String> {
     let mut taken = Vec::new();
     let mut others = Vec::new();
     let mut words = std::mem::take(options).into_iter().peekable();
     while let Some(word) = words.next() {
-        let joined = word.split_once('=').filter(|(name, value)| names.contains(name) && is_wanted(value));
+        let joined =
+            word.split_once('=').filter(|(name, value)| names.contains(name) && is_wanted(value));
         let value = match joined {
             Some((_, value)) => Some(value.to_owned()),
             None if names.contains(&word.as_str()) => words.next_if(|value| is_wanted(value)),
@@ -120,24 +132,29 @@ fn of_certificates(mount: &str) -> Option<(&str, &str)> {
     CERTIFICATES.iter().any(|(known, _)| *known == source).then_some((source, target))
 }
 
-/// Returns the options for the mounts whose source exists. Docker would create a missing source, and podman would fail.
+/// Returns the options for the mounts whose source exists. Docker would create a missing source,
+/// and podman would fail.
 fn certificates(mounts: &[String], trust: Trust, is_there: impl Fn(&str) -> bool) -> Vec<String> {
-    let parts = mounts.iter().filter_map(|mount| of_certificates(mount)).flat_map(|(source, target)| {
-        let known = CERTIFICATES.iter().find(|(known, _)| *known == source);
-        let parts = match trust {
-            Trust::OnlyMember(_) => known.map_or(&[][..], |(_, parts)| parts),
-            Trust::Full | Trust::Member(_) => &[""],
-        };
-        parts.iter().map(move |part| (format!("{source}{part}"), format!("{target}{part}")))
-    });
+    let parts =
+        mounts.iter().filter_map(|mount| of_certificates(mount)).flat_map(|(source, target)| {
+            let known = CERTIFICATES.iter().find(|(known, _)| *known == source);
+            let parts = match trust {
+                Trust::OnlyMember(_) => known.map_or(&[][..], |(_, parts)| parts),
+                Trust::Full | Trust::Member(_) => &[""],
+            };
+            parts.iter().map(move |part| (format!("{source}{part}"), format!("{target}{part}")))
+        });
     let there = parts.filter(|(source, _)| is_there(source));
     there.map(|(source, target)| format!("--volume={source}:{target}:ro")).collect()
 }
 
-/// Translates docker's `--gpus` for podman, which ignores the option before version 5, and later reads a count as a name.
+/// Translates docker's `--gpus` for podman, which ignores the option before version 5, and later
+/// reads a count as a name.
 fn gpus(asked: &str) -> Result<Vec<String>, String> {
-    let names = cards(&asked.replace('"', "")).filter(|names| names.iter().all(|name| is_card(name)));
-    let names = names.ok_or_else(|| format!("`--gpus {asked}` in containerRunOptions is not understood"))?;
+    let names =
+        cards(&asked.replace('"', "")).filter(|names| names.iter().all(|name| is_card(name)));
+    let names = names
+        .ok_or_else(|| format!("`--gpus {asked}` in containerRunOptions is not understood"))?;
     Ok(names.iter().map(|name| format!("--device={GPU}{name}")).collect())
 }
 
@@ -174,41 +191,50 @@ fn is_card(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_plain)
 }
 
-/// Returns the options that confine a container, then the user's options if they are allowed. The order matters: the runtime reads the
-/// first word that is not an option as the image, and the rest as the command.
+/// Returns the options that confine a container, then the user's options if they are allowed. The
+/// order matters: the runtime reads the first word that is not an option as the image, and the rest
+/// as the command.
 pub fn confine(mut options: Vec<String>, trust: Trust, here: Here) -> Result<Vec<String>, String> {
     let mut networks = take(&mut options, &["--network", "--net"], |_| true);
     let mounts = take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
-    let mut given = take(&mut options, &["--device"], |device| device.strip_prefix(GPU).is_some_and(is_card));
+    let mut given =
+        take(&mut options, &["--device"], |device| device.strip_prefix(GPU).is_some_and(is_card));
     given.iter_mut().for_each(|device| device.insert_str(0, "--device="));
     if here.is_podman {
         for asked in take(&mut options, &["--gpus"], |_| true) {
             given.extend(gpus(&asked)?);
         }
     }
-    // Allow SELinux label options: disabling labels gives a container no more rights than any other process has.
+    // Allow SELinux label options: disabling labels gives a container no more rights than any other
+    // process has.
     let labels = take(&mut options, &["--security-opt"], |label| label.starts_with("label"));
     given.extend(labels.iter().map(|label| format!("--security-opt={label}")));
     if here.has_selinux && labels.is_empty() {
-        // Disable SELinux labelling, or the container could not read mounted files, which carry the host's labels.
+        // Disable SELinux labelling, or the container could not read mounted files, which carry the
+        // host's labels.
         given.push("--security-opt=label=disable".to_owned());
     }
     if let Trust::OnlyMember(_) = trust {
         let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
-        let is_harmful =
-            |option: &&String| option.starts_with('-') && !HARMLESS.contains(&name(option).as_str());
+        let is_harmful = |option: &&String| {
+            option.starts_with('-') && !HARMLESS.contains(&name(option).as_str())
+        };
         let harmful = options.iter().find(is_harmful).map(|option| name(option));
         let strange = networks.iter().find(|network| !NETWORKS.contains(&network.as_str()));
-        if let Some(name) = harmful.or_else(|| strange.map(|network| format!("--network {network}"))) {
+        if let Some(name) =
+            harmful.or_else(|| strange.map(|network| format!("--network {network}")))
+        {
             return Err(format!(
-                "`{name}` in containerRunOptions is not allowed on this host (`--task-users machine` on its worker would)"
+                "`{name}` in containerRunOptions is not allowed on this host (`--task-users \
+                 machine` on its worker would)"
             ));
         }
     }
     if networks.is_empty() {
         networks.push(NETWORKS[0].to_owned());
     }
-    let mut all: Vec<String> = networks.iter().map(|network| format!("--network={network}")).collect();
+    let mut all: Vec<String> =
+        networks.iter().map(|network| format!("--network={network}")).collect();
     all.extend(certificates(&mounts, trust, |path| Path::new(path).exists()));
     if let Trust::OnlyMember(_) = trust {
         // Drop `NET_RAW` too, or a container on the host's network could sniff the host's traffic.
@@ -236,13 +262,18 @@ mod tests {
                 .map(|all| all.join(" "))
         };
         let only = Trust::OnlyMember(7);
-        let ours = "--network=host --cap-drop=MKNOD --cap-drop=NET_RAW --security-opt=no-new-privileges --group-add=7";
+        let ours = "--network=host --cap-drop=MKNOD --cap-drop=NET_RAW \
+                    --security-opt=no-new-privileges --group-add=7";
         for harmless in ["--rm -e A=--x --memory 1g", "evil/image", "--rm -e"] {
             assert_eq!(options(harmless, only), Ok(format!("{ours} {harmless}")));
         }
-        for harmful in ["--privileged", "--volume=/:/host", "-v /:/host", "-v/:/host", "--pid=host", "-eA=b"]
+        for harmful in
+            ["--privileged", "--volume=/:/host", "-v /:/host", "-v/:/host", "--pid=host", "-eA=b"]
         {
-            assert!(options(harmful, only).unwrap_err().contains("--task-users machine"), "{harmful}");
+            assert!(
+                options(harmful, only).unwrap_err().contains("--task-users machine"),
+                "{harmful}"
+            );
             assert_eq!(options(harmful, Trust::Full), Ok(format!("--network=host {harmful}")));
         }
         assert_eq!(
@@ -250,21 +281,41 @@ mod tests {
             Ok("--network=host --group-add=7 --privileged")
         );
         let named = |text| options(text, Trust::Full);
-        assert_eq!(named("--network a --rm --net=b").as_deref(), Ok("--network=a --network=b --rm"));
-        assert!(options("--network none", only).is_ok_and(|all| all.starts_with("--network=none ")));
-        assert!(options("--net container:other", only).unwrap_err().contains("`--network container:other`"));
+        assert_eq!(
+            named("--network a --rm --net=b").as_deref(),
+            Ok("--network=a --network=b --rm")
+        );
+        assert!(
+            options("--network none", only).is_ok_and(|all| all.starts_with("--network=none "))
+        );
+        assert!(
+            options("--net container:other", only)
+                .unwrap_err()
+                .contains("`--network container:other`")
+        );
     }
 
     #[test]
     fn certificates_are_mounted_and_no_keys() {
-        let mut options: Vec<String> =
-            ["-v", "/etc/ssl/certs:/etc/ssl/certs:ro", "--volume=/etc/pki:/x:ro", "-v", "/etc/pki:/etc/pki"]
-                .map(str::to_owned)
-                .into();
-        let mounts = take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
-        assert_eq!(options, ["-v", "/etc/pki:/etc/pki"], "what could be changed is a mount like any other");
-        let given =
-            |trust, missing: &str| certificates(&mounts, trust, |path| !path.starts_with(missing)).join(" ");
+        let mut options: Vec<String> = [
+            "-v",
+            "/etc/ssl/certs:/etc/ssl/certs:ro",
+            "--volume=/etc/pki:/x:ro",
+            "-v",
+            "/etc/pki:/etc/pki",
+        ]
+        .map(str::to_owned)
+        .into();
+        let mounts =
+            take(&mut options, &["--volume", "-v"], |mount| of_certificates(mount).is_some());
+        assert_eq!(
+            options,
+            ["-v", "/etc/pki:/etc/pki"],
+            "what could be changed is a mount like any other"
+        );
+        let given = |trust, missing: &str| {
+            certificates(&mounts, trust, |path| !path.starts_with(missing)).join(" ")
+        };
         assert_eq!(
             given(Trust::OnlyMember(7), "/etc/pki/tls"),
             "--volume=/etc/ssl/certs/ca-certificates.crt:/etc/ssl/certs/ca-certificates.crt:ro \
@@ -317,7 +368,10 @@ mod tests {
                 Here { has_selinux, ..PODMAN },
             );
             all.map(|all| {
-                all.into_iter().filter(|option| option.contains("label")).collect::<Vec<_>>().join(" ")
+                all.into_iter()
+                    .filter(|option| option.contains("label"))
+                    .collect::<Vec<_>>()
+                    .join(" ")
             })
         };
         let disabled = "--security-opt=label=disable";

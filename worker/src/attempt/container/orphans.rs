@@ -1,6 +1,8 @@
-//! Removes the containers that a killed keeper or a power cut has left. Docker's would keep running, and podman's would stay listed.
+//! Removes the containers that a killed keeper or a power cut has left. Docker's would keep
+//! running, and podman's would stay listed.
 //!
-//! Each container has its keeper's boot id as a label. A file for each boot that has had containers spares other hosts the search.
+//! Each container has its keeper's boot id as a label. A file for each boot that has had containers
+//! spares other hosts the search.
 
 use lote_shared::model::BootId;
 use std::fs;
@@ -19,7 +21,8 @@ pub fn note_boot(data_dir: &Path, boot: BootId) -> io::Result<String> {
     Ok(name_of(boot))
 }
 
-/// Removes the containers of all boots but the current one. A failure is logged, and the worker's next start tries again.
+/// Removes the containers of all boots but the current one. A failure is logged, and the worker's
+/// next start tries again.
 pub async fn remove(data_dir: PathBuf, current: BootId) {
     let work = tokio::task::spawn_blocking(move || {
         let boots = fs::read_dir(data_dir.join(FOLDER)).into_iter().flatten().flatten();
@@ -43,7 +46,11 @@ fn remove_of_boot(boot: &str) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(io::Error::other(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
+    Err(io::Error::other(format!(
+        "{}: {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }
 
 fn name_of(boot: BootId) -> String {

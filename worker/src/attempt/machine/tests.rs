@@ -1,4 +1,5 @@
-//! Table-driven tests of the attempt's state machine: each row has an input and the expected effects.
+//! Table-driven tests of the attempt's state machine: each row has an input and the expected
+//! effects.
 
 use super::*;
 
@@ -62,7 +63,10 @@ fn check(plan: Plan, rows: &[(u64, Input, Vec<Effect>)]) {
 }
 
 fn to_running() -> [(u64, Input, Vec<Effect>); 2] {
-    [(110, Input::Prepared(Ok(())), vec![Effect::Fetch]), (120, Input::Fetched(Ok(())), vec![Effect::Launch])]
+    [
+        (110, Input::Prepared(Ok(())), vec![Effect::Fetch]),
+        (120, Input::Fetched(Ok(())), vec![Effect::Launch]),
+    ]
 }
 
 fn check_running(plan: Plan, rows: &[(u64, Input, Vec<Effect>)]) {
@@ -97,20 +101,31 @@ fn an_attempt_without_room_is_lost_unless_it_was_to_end() {
     let no_room = || Input::NoRoom { why: "full".into(), survivors: 0 };
     check(simple(), &[(101, no_room(), finish(lost("full")))]);
     let kill = (121, Input::Kill(KillReason::Ended), vec![Effect::EndProcess { grace_ms: 5000 }]);
-    check_running(plan(), &[kill, (122, no_room(), finish(AttemptOutcome::Killed { exit_code: None }))]);
+    check_running(
+        plan(),
+        &[kill, (122, no_room(), finish(AttemptOutcome::Killed { exit_code: None }))],
+    );
 }
 
 #[test]
 fn failures_before_the_command_are_final() {
     check(
         simple(),
-        &[(101, Input::Prepared(Err(failure())), finish(AttemptOutcome::NotStarted(failure().into())))],
+        &[(
+            101,
+            Input::Prepared(Err(failure())),
+            finish(AttemptOutcome::NotStarted(failure().into())),
+        )],
     );
     check(
         plan(),
         &[
             (101, Input::Prepared(Ok(())), vec![Effect::Fetch]),
-            (102, Input::Fetched(Err(failure())), finish(AttemptOutcome::NotStarted(failure().into()))),
+            (
+                102,
+                Input::Fetched(Err(failure())),
+                finish(AttemptOutcome::NotStarted(failure().into())),
+            ),
         ],
     );
     for (error, outcome) in [
@@ -134,7 +149,10 @@ fn uploads_follow_their_condition_and_only_the_final_attempt() {
     let upload = |files: &[usize]| vec![Effect::Upload(files.to_vec())];
     check_running(
         plan(),
-        &[(200, exited(0, Cause::Itself), upload(&[0, 2])), (300, Input::Uploaded(None), finish(exit(0)))],
+        &[
+            (200, exited(0, Cause::Itself), upload(&[0, 2])),
+            (300, Input::Uploaded(None), finish(exit(0))),
+        ],
     );
     let failed = AttemptOutcome::Exited { exit_code: 1, upload: Some(failure().into()) };
     check_running(
@@ -151,7 +169,8 @@ fn uploads_follow_their_condition_and_only_the_final_attempt() {
 
 #[test]
 fn a_warning_comes_once_before_each_end() {
-    let warned = |warn_before_ms| Plan { warn_before_ms: Some(warn_before_ms), uploads: vec![], ..plan() };
+    let warned =
+        |warn_before_ms| Plan { warn_before_ms: Some(warn_before_ms), uploads: vec![], ..plan() };
     let end = vec![Effect::EndProcess { grace_ms: 5000 }];
     let wall_clock = |ms| Input::WallClock { wall_clock_ms: Some(ms) };
     check_running(
@@ -173,7 +192,8 @@ fn a_warning_comes_once_before_each_end() {
 
 #[test]
 fn a_preemptible_task_is_warned_before_it_is_requeued() {
-    let warned = Plan { warn_before_ms: Some(300), warns_of_requeue: true, uploads: vec![], ..plan() };
+    let warned =
+        Plan { warn_before_ms: Some(300), warns_of_requeue: true, uploads: vec![], ..plan() };
     let requeue = || Input::Kill(KillReason::Requeued);
     let end = |grace_ms| vec![Effect::EndProcess { grace_ms }];
     check_running(
@@ -227,7 +247,8 @@ fn the_wall_clock_covers_downloads_and_not_uploads() {
     let late = AttemptOutcome::Exited {
         exit_code: 0,
         upload: Some(
-            FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour").into(),
+            FailureInfo::server("FileUploadTimedOut", "the uploads took longer than an hour")
+                .into(),
         ),
     };
     check_running(
@@ -262,14 +283,23 @@ fn a_kill_works_in_every_step() {
     let killed = |exit_code| AttemptOutcome::Killed { exit_code };
     let cancelled = |outcome| [vec![Effect::CancelTransfer], finish(outcome)].concat();
     let kill = Input::Kill(KillReason::Ended);
-    check(plan(), &[(101, kill.clone(), vec![]), (102, Input::Prepared(Ok(())), finish(killed(None)))]);
     check(
         plan(),
-        &[(101, kill.clone(), vec![]), (102, Input::Prepared(Err(failure())), finish(killed(None)))],
+        &[(101, kill.clone(), vec![]), (102, Input::Prepared(Ok(())), finish(killed(None)))],
     );
     check(
         plan(),
-        &[(101, Input::Prepared(Ok(())), vec![Effect::Fetch]), (102, kill.clone(), cancelled(killed(None)))],
+        &[
+            (101, kill.clone(), vec![]),
+            (102, Input::Prepared(Err(failure())), finish(killed(None))),
+        ],
+    );
+    check(
+        plan(),
+        &[
+            (101, Input::Prepared(Ok(())), vec![Effect::Fetch]),
+            (102, kill.clone(), cancelled(killed(None))),
+        ],
     );
     check_running(
         plan(),
@@ -311,7 +341,11 @@ fn trouble_of_the_host_is_not_the_tasks_fault() {
         plan(),
         &[
             (200, Input::HostStopping { grace_ms: 70 }, vec![Effect::EndProcess { grace_ms: 70 }]),
-            (201, exited(143, Cause::Asked), finish(interrupted(Some(143), RestartCause::WorkerStopped))),
+            (
+                201,
+                exited(143, Cause::Asked),
+                finish(interrupted(Some(143), RestartCause::WorkerStopped)),
+            ),
         ],
     );
     let deadline = finish(interrupted(Some(137), RestartCause::LeaseExpired));
@@ -348,7 +382,11 @@ fn a_subtask_counts_as_killed_only_if_it_lived_until_the_request() {
             Plan { is_subtask: true, uploads: vec![], ..plan() },
             &[
                 (200, Input::Kill(KillReason::Ended), vec![Effect::EndProcess { grace_ms: 5000 }]),
-                (201, Input::Process(ProcessEnd::of_exit(143, cause, 0, is_shutting_down)), finish(outcome)),
+                (
+                    201,
+                    Input::Process(ProcessEnd::of_exit(143, cause, 0, is_shutting_down)),
+                    finish(outcome),
+                ),
             ],
         );
     }
@@ -384,7 +422,11 @@ fn what_a_coordination_left_is_ended_by_nothing_but_its_task() {
             // The time limit applied only to the coordination command.
             (5_000, Input::Tick, vec![]),
             (6_000, Input::Kill(KillReason::Ended), vec![Effect::EndProcess { grace_ms: 5000 }]),
-            (6_100, exited(143, Cause::Asked), finish(AttemptOutcome::Killed { exit_code: Some(143) })),
+            (
+                6_100,
+                exited(143, Cause::Asked),
+                finish(AttemptOutcome::Killed { exit_code: Some(143) }),
+            ),
         ],
     );
     // A coordination command that does not return times out.
@@ -393,7 +435,11 @@ fn what_a_coordination_left_is_ended_by_nothing_but_its_task() {
         &[
             (1_100, Input::Tick, vec![Effect::EndProcess { grace_ms: 5000 }]),
             (1_101, Input::Coordinated, vec![]),
-            (1_200, exited(143, Cause::Asked), finish(AttemptOutcome::WallClock { exit_code: Some(143) })),
+            (
+                1_200,
+                exited(143, Cause::Asked),
+                finish(AttemptOutcome::WallClock { exit_code: Some(143) }),
+            ),
         ],
     );
 }

@@ -1,4 +1,5 @@
-//! Streams the results of tasks that run in a snapshot to and from a coordinator. No copy of a result touches this machine's disk.
+//! Streams the results of tasks that run in a snapshot to and from a coordinator. No copy of a
+//! result touches this machine's disk.
 
 use super::{Conversation, OwnStore, failed};
 use crate::attempt::transfer::{Error, Retries, retrying};
@@ -25,7 +26,8 @@ const READ_PATIENCE: Duration = Duration::from_secs(30);
 type SealedChunk = (ChunkId, Vec<u8>, Seal);
 
 impl OwnStore {
-    /// Uploads what `pack` writes on a blocking thread, and then sends the request that `commit` makes of the content.
+    /// Uploads what `pack` writes on a blocking thread, and then sends the request that `commit`
+    /// makes of the content.
     pub async fn stream_result(
         &self,
         pack: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
@@ -51,20 +53,26 @@ impl OwnStore {
 
     /// Sends a request about a result that needs no content.
     pub async fn tell_about_result(&self, request: Request) -> Result<(), Error> {
-        let tell = async move |client: &mut Conversation| client.tell(&request).await.map_err(failed);
+        let tell =
+            async move |client: &mut Conversation| client.tell(&request).await.map_err(failed);
         self.converse(&self.home.peers(), tell).await
     }
 
-    /// Returns a blocking reader that fetches the chunks which the cache lacks, and does not store them. Call it on a runtime.
+    /// Returns a blocking reader that fetches the chunks which the cache lacks, and does not store
+    /// them. Call it on a runtime.
     pub fn remote_reader(&self, content: Manifest) -> Reader {
-        let source =
-            RemoteChunks { store: self.clone(), runtime: Handle::current(), recent: Mutex::default() };
+        let source = RemoteChunks {
+            store: self.clone(),
+            runtime: Handle::current(),
+            recent: Mutex::default(),
+        };
         Reader::new(&self.cache.with_elsewhere(Arc::new(source)).without_keeping(), content)
     }
 
     async fn fetch_chunk(self, id: ChunkId) -> Result<(Vec<u8>, Seal), Error> {
         let fetch = async move |client: &mut Conversation| client.chunk(id).await.map_err(failed);
-        // Take no place among the conversations: an upload that holds one may be waiting for this chunk.
+        // Take no place among the conversations: an upload that holds one may be waiting for this
+        // chunk.
         self.talk(self.open(&self.home.peers(), Protocol::Data).await, fetch).await
     }
 }
@@ -113,7 +121,8 @@ impl RemoteChunks {
 impl Elsewhere for RemoteChunks {
     fn fetch(&self, id: ChunkId) -> Option<(Vec<u8>, Seal)> {
         let mut recent = self.recent.lock();
-        let known = recent.iter().position(|(known, ..)| *known == id).and_then(|at| recent.remove(at));
+        let known =
+            recent.iter().position(|(known, ..)| *known == id).and_then(|at| recent.remove(at));
         let (id, bytes, seal) = known.or_else(|| self.download(id))?;
 
         recent.push_front((id, bytes.clone(), seal.clone()));

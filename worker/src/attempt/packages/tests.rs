@@ -15,7 +15,12 @@ fn zipped(fill: impl FnOnce(&mut ZipWriter<io::Cursor<Vec<u8>>>)) -> Vec<u8> {
     writer.finish().unwrap().into_inner()
 }
 
-fn file(writer: &mut ZipWriter<io::Cursor<Vec<u8>>>, name: &str, mode: Option<u32>, content: &[u8]) {
+fn file(
+    writer: &mut ZipWriter<io::Cursor<Vec<u8>>>,
+    name: &str,
+    mode: Option<u32>,
+    content: &[u8],
+) {
     let options = SimpleFileOptions::default();
     let options = mode.map_or(options, |mode| options.unix_permissions(mode));
     writer.start_file(name, options).unwrap();
@@ -71,7 +76,9 @@ async fn a_package_is_laid_down_with_its_modes_and_links() {
         file(writer, "bin/run", Some(0o750), b"#!/bin/sh");
         file(writer, "data/", None, b"");
         file(writer, "data/a.txt", Some(0o640), b"a");
-        writer.start_file("made-on-windows", SimpleFileOptions::default().system(System::Dos)).unwrap();
+        writer
+            .start_file("made-on-windows", SimpleFileOptions::default().system(System::Dos))
+            .unwrap();
         writer.add_symlink("bin/again", "../data/a.txt", SimpleFileOptions::default()).unwrap();
     });
     let (root, result) = deployed(zip).await;
@@ -103,17 +110,25 @@ async fn what_would_leave_the_directory_is_refused() {
     let evil = [
         zipped(|writer| file(writer, "../evil", None, b"x")),
         zipped(|writer| file(writer, "/evil", None, b"x")),
-        zipped(|writer| writer.add_symlink("l", "../../evil", SimpleFileOptions::default()).unwrap()),
-        zipped(|writer| writer.add_symlink("l", "/etc/passwd", SimpleFileOptions::default()).unwrap()),
+        zipped(|writer| {
+            writer.add_symlink("l", "../../evil", SimpleFileOptions::default()).unwrap()
+        }),
+        zipped(|writer| {
+            writer.add_symlink("l", "/etc/passwd", SimpleFileOptions::default()).unwrap()
+        }),
         b"no zip at all".to_vec(),
     ];
     for zip in evil {
         let (root, result) = deployed(zip).await;
         let failure = result.unwrap_err();
         assert_eq!(failure.code, "ApplicationPackageError");
-        assert!(failure.details.contains(&("ApplicationPackageReference".into(), "Blender:2.7".into())));
+        assert!(
+            failure.details.contains(&("ApplicationPackageReference".into(), "Blender:2.7".into()))
+        );
         assert!(!root.path().join("applications/blender/2.7").exists());
-        assert!(!root.path().join("evil").exists() && !root.path().join("applications/evil").exists());
+        assert!(
+            !root.path().join("evil").exists() && !root.path().join("applications/evil").exists()
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Every case runs twice and must give the same result: through the keeper's setup, and through the shell command line for older releases.
+//! Every case runs twice and must give the same result: through the keeper's setup, and through the
+//! shell command line for older releases.
 
 use super::*;
 use crate::attempt::words::words;
@@ -60,10 +61,14 @@ fn folders() -> tempfile::TempDir {
 }
 
 fn task(line: &str, process: Process) -> TaskSpec {
-    TaskSpec { process: Some(Box::new(process)), ..TaskSpec::new(TaskId::new("7").unwrap(), line.to_owned()) }
+    TaskSpec {
+        process: Some(Box::new(process)),
+        ..TaskSpec::new(TaskId::new("7").unwrap(), line.to_owned())
+    }
 }
 
-/// Runs a case in both ways. `process` gets the path of a user's folder; `check` gets the exit code, the task's output, and that folder.
+/// Runs a case in both ways. `process` gets the path of a user's folder; `check` gets the exit
+/// code, the task's output, and that folder.
 fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str, &Path)) {
     for is_released in [false, true] {
         let root = folders();
@@ -74,7 +79,8 @@ fn both(line: &str, process: impl Fn(&str) -> Process, check: impl Fn(i32, &str,
         }
         println!("{}", task.command_line);
         let code = exit_code(begin(root.path(), &task));
-        let said = ["stdout", "stderr"].map(|name| fs::read_to_string(root.path().join(name)).unwrap());
+        let said =
+            ["stdout", "stderr"].map(|name| fs::read_to_string(root.path().join(name)).unwrap());
         check(code, &said.concat(), &folder);
     }
 }
@@ -86,10 +92,15 @@ fn within(folder: &str) -> Process {
 #[test]
 fn a_script_runs_in_its_folder_with_its_arguments() {
     for (start, first) in [(Start::Script, "#!/bin/sh\n"), (Start::ShellScript, "")] {
-        let text =
-            Some(format!("{first}echo \"${{0##*/}} $# $1 $2 ${{TMPDIR-none}} ${{LOTE_TEXT-none}}\"; pwd"));
-        let process =
-            |folder: &str| Process { start, text: text.clone(), checks_tmpdir: true, ..within(folder) };
+        let text = Some(format!(
+            "{first}echo \"${{0##*/}} $# $1 $2 ${{TMPDIR-none}} ${{LOTE_TEXT-none}}\"; pwd"
+        ));
+        let process = |folder: &str| Process {
+            start,
+            text: text.clone(),
+            checks_tmpdir: true,
+            ..within(folder)
+        };
         both("run.sh 'a b' #c", process, |code, said, folder| {
             assert_eq!(
                 (code, said),
@@ -104,7 +115,8 @@ fn a_job_for_slurm_on_one_machine_starts_without_lote() {
     let root = folders();
     let order = Order { number: 12, nodes: 1, ..Order::default() };
     let text = Some(
-        "#!/bin/sh\necho $SLURM_JOB_ID ${SLURM_NTASKS-none} $TMPDIR $((SLURM_TASK_PID - $$))".to_owned(),
+        "#!/bin/sh\necho $SLURM_JOB_ID ${SLURM_NTASKS-none} $TMPDIR $((SLURM_TASK_PID - $$))"
+            .to_owned(),
     );
     let process = Process {
         start: Start::Script,
@@ -119,13 +131,18 @@ fn a_job_for_slurm_on_one_machine_starts_without_lote() {
     let environment =
         environment.into_iter().map(|(name, value)| EnvironmentSetting { name, value }).collect();
     let code = exit_code(begin(root.path(), &TaskSpec { environment, ..task("run.sh", process) }));
-    assert_eq!((code, &*fs::read_to_string(root.path().join("stdout")).unwrap()), (0, "12 none /tmp 0\n"));
+    assert_eq!(
+        (code, &*fs::read_to_string(root.path().join("stdout")).unwrap()),
+        (0, "12 none /tmp 0\n")
+    );
 }
 
 #[test]
 fn a_command_reads_its_input_and_has_the_exported_functions() {
-    let function =
-        EnvironmentSetting { name: "BASH_FUNC_shout%%".to_owned(), value: "() { tr a-z A-Z; }".to_owned() };
+    let function = EnvironmentSetting {
+        name: "BASH_FUNC_shout%%".to_owned(),
+        value: "() { tr a-z A-Z; }".to_owned(),
+    };
     let process = |_: &str| Process {
         start: Start::CommandWithInput,
         text: Some("quiet\n".to_owned()),
@@ -145,14 +162,16 @@ fn output_files_get_their_folders_and_the_umask() {
     both("sh -c 'echo out; echo err >&2; : > made'", process, |code, said, folder| {
         assert_eq!((code, said), (0, ""));
         assert_eq!(fs::read_to_string(folder.join("logs/n1/$x.out")).unwrap(), "out\nerr\n");
-        let mode = |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode() & 0o777;
+        let mode =
+            |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode() & 0o777;
         assert_eq!(["logs", "logs/n1/$x.out", "made"].map(mode), [0o750, 0o640, 0o640]);
     });
 }
 
 #[test]
 fn limits_are_set_up_to_the_hard_limits_of_the_machine() {
-    let limits = [(Limit::Stack, Some(4 << 20)), (Limit::Nofile, None), (Limit::Nproc, Some(1_999))];
+    let limits =
+        [(Limit::Stack, Some(4 << 20)), (Limit::Nofile, None), (Limit::Nproc, Some(1_999))];
     let process = |_: &str| Process { limits: limits.into(), ..Process::default() };
     let files = getrlimit(Resource::Nofile).maximum.unwrap();
     both("bash -c 'ulimit -s; ulimit -n; ulimit -u'", process, |code, said, _| {

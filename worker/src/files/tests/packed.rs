@@ -108,8 +108,9 @@ fn deleting_has_the_same_effect_on_packed_tasks_and_outlasts_a_restart() {
         assert_eq!(packed.delete(&path, recursive), loose.delete(&path, recursive), "{path}");
     }
     packed.restart();
-    let contents =
-        |tree: &Tree| Vec::from_iter(tree.served().into_iter().map(|(entry, text)| (entry.name, text)));
+    let contents = |tree: &Tree| {
+        Vec::from_iter(tree.served().into_iter().map(|(entry, text)| (entry.name, text)))
+    };
     assert!(contents(&packed) == contents(&loose));
     for pack in fs::read_dir(packed.root().join(JOB).join(".packs")).unwrap() {
         let bytes = String::from_utf8_lossy(&fs::read(pack.unwrap().path()).unwrap()).into_owned();
@@ -166,7 +167,8 @@ fn a_job_that_is_in_use_again_keeps_its_directories() {
 fn a_damaged_pack_gives_errors_and_never_other_bytes() {
     let mut tree = tree_with_a_job();
     tree.pack();
-    let before: BTreeMap<_, _> = tree.served().into_iter().map(|(entry, text)| (entry.name, text)).collect();
+    let before: BTreeMap<_, _> =
+        tree.served().into_iter().map(|(entry, text)| (entry.name, text)).collect();
     let pack = tree.root().join(JOB).join(".packs/2");
     let whole = fs::read(&pack).unwrap();
     for at in (0..400).step_by(37) {
@@ -176,8 +178,9 @@ fn a_damaged_pack_gives_errors_and_never_other_bytes() {
         tree.restart();
         let served = tree.served();
         assert!(served.len() < before.len(), "the damage at {at} has no effect");
-        let is_right =
-            |(entry, text): &(Entry, _)| before.get(&entry.name).is_none_or(|before| before == text);
+        let is_right = |(entry, text): &(Entry, _)| {
+            before.get(&entry.name).is_none_or(|before| before == text)
+        };
         assert!(served.iter().all(is_right), "damage at {at}");
     }
 }
@@ -203,7 +206,9 @@ fn tree_with_small_jobs(packed: usize) -> Tree {
 fn small_jobs_of_slurm_share_packs_and_are_served_and_deleted_as_before() {
     let on_disk = |tree: &Tree| fs::read_dir(tree.root().join("workitems")).unwrap().count();
     let contents = |tree: &Tree| {
-        Vec::from_iter(tree.served_below("workitems").into_iter().map(|(entry, text)| (entry.name, text)))
+        Vec::from_iter(
+            tree.served_below("workitems").into_iter().map(|(entry, text)| (entry.name, text)),
+        )
     };
     let loose = tree_with_small_jobs(32);
     let mut packed = tree_with_small_jobs(40);

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 const MAJOR: u32 = 226;
 pub(super) const NODES: &str = "sys/class/kfd/kfd/topology/nodes";
 const COMPUTE_FILE: &str = "dev/kfd";
-/// The kernel's files do not mark built-in graphics, so its size has to: firmware rarely sets more memory aside for it.
+/// The kernel's files do not mark built-in graphics, so its size has to: firmware rarely sets more
+/// memory aside for it.
 const BUILT_IN_MIB_MAX: u64 = 4_096;
 /// Larger built-in graphics, such as that of a Ryzen AI Max, is meant for computing.
 const BUILT_IN_SIMDS_MAX: u32 = 32;
@@ -51,7 +52,10 @@ pub fn device_files(root: &Path, numbers: impl IntoIterator<Item = u32>) -> Vec<
 
 fn check_access(root: &Path) -> Result<(), MachineFault> {
     access(root.join(COMPUTE_FILE), Access::READ_OK | Access::WRITE_OK).map_err(|error| {
-        let message = format!("no GPU is handed out, because /{COMPUTE_FILE} cannot be opened: {error}; add the worker's user to the file's group, or the file to the worker's container");
+        let message = format!(
+            "no GPU is handed out, because /{COMPUTE_FILE} cannot be opened: {error}; add the \
+             worker's user to the file's group, or the file to the worker's container"
+        );
         MachineFault::fatal(FaultSubject::Gpus, &message)
     })
 }
@@ -89,7 +93,10 @@ mod tests {
         let GpuLook { cards, fault, .. } = look(root.path());
         let devices: Vec<_> = cards.iter().map(|(card, _)| card.device).collect();
         assert_eq!(devices, [Some((226, 129)), Some((226, 128))]);
-        assert_eq!(cards[0].1, Reading { load_percent: Some(37), used_mib: Some(3), ..Reading::default() });
+        assert_eq!(
+            cards[0].1,
+            Reading { load_percent: Some(37), used_mib: Some(3), ..Reading::default() }
+        );
         assert!(cards[1].1.is_lost);
         assert!(fault.unwrap().message.contains("/dev/kfd cannot be opened"));
     }

@@ -1,4 +1,5 @@
-//! Reads NVIDIA's GPUs through NVML, which is loaded at run time. Without NVML the kernel's files name the GPUs, but not their state.
+//! Reads NVIDIA's GPUs through NVML, which is loaded at run time. Without NVML the kernel's files
+//! name the GPUs, but not their state.
 
 use super::{Card, GpuLook, Reading, field, needed_groups, texts_below};
 use crate::keeper::is_of_a_task;
@@ -17,21 +18,23 @@ const UVM_FILE: &str = "/dev/nvidia-uvm";
 
 pub(super) fn look(stated: u32) -> GpuLook {
     let informations = texts_below(Path::new(CARDS), "information");
-    let read =
-        Nvml::init().and_then(|nvml| Ok((0..nvml.device_count()?).map(|index| read(&nvml, index)).collect()));
+    let read = Nvml::init()
+        .and_then(|nvml| Ok((0..nvml.device_count()?).map(|index| read(&nvml, index)).collect()));
 
     let (cards, fault) = match read {
         Ok(cards) => (cards, None),
         Err(error) => {
             let numbers = (0..).zip(file_numbers(&informations, stated));
-            let cards = numbers.map(|(index, number)| (card_of_file(index, number), Reading::default()));
+            let cards =
+                numbers.map(|(index, number)| (card_of_file(index, number), Reading::default()));
             (cards.collect(), fault_of(&error, !informations.is_empty()))
         }
     };
     GpuLook { cards, is_amd: false, model: only_model(informations.into_iter()), fault }
 }
 
-/// Judges an error of NVML; `None` if the machine simply has no GPU of NVIDIA. `has_module`: the kernel's module lists GPUs.
+/// Judges an error of NVML; `None` if the machine simply has no GPU of NVIDIA. `has_module`: the
+/// kernel's module lists GPUs.
 fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
     let cause = match error {
         NvmlError::LibloadingError(_)
@@ -39,7 +42,8 @@ fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
         | NvmlError::FailedToLoadSymbol(_)
         | NvmlError::NotSupported => {
             let message = format!(
-                "the load and health of the GPUs are unknown; install the driver's libnvidia-ml.so.1 ({error})"
+                "the load and health of the GPUs are unknown; install the driver's \
+                 libnvidia-ml.so.1 ({error})"
             );
             return has_module.then(|| MachineFault::warning(FaultSubject::Gpus, &message));
         }
@@ -48,9 +52,9 @@ fn fault_of(error: &NvmlError, has_module: bool) -> Option<MachineFault> {
         NvmlError::DriverNotLoaded => {
             "is not loaded; `modprobe nvidia` loads it or gives the reason".to_owned()
         }
-        NvmlError::LibRmVersionMismatch => {
-            "reports a driver/library version mismatch, as after an upgrade; reboot the machine".to_owned()
-        }
+        NvmlError::LibRmVersionMismatch => "reports a driver/library version mismatch, as after \
+                                            an upgrade; reboot the machine"
+            .to_owned(),
         error => format!("fails ({error}); see `nvidia-smi` and `dmesg` there"),
     };
     Some(MachineFault::fatal(
@@ -89,7 +93,9 @@ fn read(nvml: &Nvml, index: u32) -> (Card, Reading) {
         used_mib: memory.as_ref().map(|memory| memory.used >> 20),
         all_mib: memory.as_ref().map(|memory| memory.total >> 20),
         has_processes: !processes.is_empty(),
-        has_foreign_process: processes.iter().any(|process| is_of_a_task(process.pid) == Some(false)),
+        has_foreign_process: processes
+            .iter()
+            .any(|process| is_of_a_task(process.pid) == Some(false)),
     };
     (card, reading)
 }
@@ -116,39 +122,47 @@ fn device(number: u32) -> Option<(u32, u32)> {
 /// The numbers of the GPUs' device files.
 fn file_numbers(informations: &[String], stated: u32) -> Vec<u32> {
     let has_file = |number: &u32| device(*number).is_some();
-    let listed: Vec<u32> =
-        (0..).zip(informations).map(|(index, text)| field(text, "Device Minor:").unwrap_or(index)).collect();
+    let listed: Vec<u32> = (0..)
+        .zip(informations)
+        .map(|(index, text)| field(text, "Device Minor:").unwrap_or(index))
+        .collect();
     if listed.is_empty() {
         return (0..stated).take_while(has_file).collect();
     }
 
-    // Prefer the cards that have device files: a container sees all of its host's cards listed, but has files only for its own. Without any
-    // files use the whole list, because a host may create them only on first use.
+    // Prefer the cards that have device files: a container sees all of its host's cards listed, but
+    // has files only for its own. Without any files use the whole list, because a host may create
+    // them only on first use.
     let with_file: Vec<u32> = listed.iter().copied().filter(has_file).collect();
     if with_file.is_empty() { listed } else { with_file }
 }
 
-/// Loads `nvidia_uvm` if it is missing. CUDA would do that through a set-user-ID program, which has no effect in most tasks.
+/// Loads `nvidia_uvm` if it is missing. CUDA would do that through a set-user-ID program, which has
+/// no effect in most tasks.
 pub fn load_cuda_module() -> Result<(), MachineFault> {
-    let is_loaded = [UVM_FILE, "/sys/module/nvidia_uvm"].iter().all(|path| Path::new(path).exists());
+    let is_loaded =
+        [UVM_FILE, "/sys/module/nvidia_uvm"].iter().all(|path| Path::new(path).exists());
     if is_loaded || !Path::new(CARDS).exists() {
         return Ok(());
     }
 
-    let why = match Command::new("nvidia-modprobe").args(["-u", "-c=0"]).stdout(Stdio::null()).status() {
-        Ok(status) if status.success() => return Ok(()),
-        Ok(status) => status.to_string(),
-        Err(error) => error.to_string(),
-    };
+    let why =
+        match Command::new("nvidia-modprobe").args(["-u", "-c=0"]).stdout(Stdio::null()).status() {
+            Ok(status) if status.success() => return Ok(()),
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
     let message = format!(
-        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({why}); install it, or load nvidia_uvm and create {UVM_FILE} at boot"
+        "CUDA may not start, because `nvidia-modprobe -u -c=0` fails ({why}); install it, or load \
+         nvidia_uvm and create {UVM_FILE} at boot"
     );
     Err(MachineFault::warning(FaultSubject::Gpus, &message))
 }
 
 fn only_model(informations: impl Iterator<Item = String>) -> Option<String> {
-    let model =
-        |text: String| text.lines().find_map(|line| Some(line.strip_prefix("Model:")?.trim().to_owned()));
+    let model = |text: String| {
+        text.lines().find_map(|line| Some(line.strip_prefix("Model:")?.trim().to_owned()))
+    };
     let mut models: BTreeSet<String> =
         informations.filter_map(model).filter(|model| model != "Unknown").collect();
     models.pop_first().filter(|_| models.is_empty())
@@ -164,6 +178,9 @@ mod tests {
             only_model(models.iter().map(|model| format!("Model: \t\t {model}\nIRQ:   \t\t 140\n")))
         };
         assert_eq!(of(&["NVIDIA A100-SXM4-80GB"; 2]).as_deref(), Some("NVIDIA A100-SXM4-80GB"));
-        assert_eq!([of(&["Tesla T4", "Tesla V100"]), of(&["Unknown"]), of(&[])], [None, None, None]);
+        assert_eq!(
+            [of(&["Tesla T4", "Tesla V100"]), of(&["Unknown"]), of(&[])],
+            [None, None, None]
+        );
     }
 }

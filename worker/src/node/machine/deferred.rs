@@ -1,4 +1,5 @@
-//! Attempts that hold their slots for a while before they count as started, for example during a prolog.
+//! Attempts that hold their slots for a while before they count as started, for example during a
+//! prolog.
 
 use super::{Effect, NodeMachine, Now, SHORT_TASK_MS};
 use lote_shared::model::AttemptRef;

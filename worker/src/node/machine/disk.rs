@@ -5,8 +5,8 @@ use lote_shared::model::{AttemptOutcome, NodeError};
 use lote_shared::protocol::host::NodePhase;
 
 impl NodeMachine {
-    /// Records whether the disk is too full for more tasks. Running tasks continue, and queued tasks return to the leader. The node resumes
-    /// once there is free space.
+    /// Records whether the disk is too full for more tasks. Running tasks continue, and queued
+    /// tasks return to the leader. The node resumes once there is free space.
     pub fn on_disk(&mut self, now: Now, is_full: bool) -> Vec<Effect> {
         let known = self.errors.iter().position(|error| error.code == NodeError::DISK_FULL);
         match known {
@@ -14,10 +14,13 @@ impl NodeMachine {
                 self.phase = NodePhase::Unusable;
                 self.errors.push(NodeError {
                     code: NodeError::DISK_FULL.into(),
-                    message: "the node's disk has less room, or room for fewer files, than is kept for the node itself".into(),
+                    message: "the node's disk has less room, or room for fewer files, than is \
+                              kept for the node itself"
+                        .into(),
                     details: Vec::new(),
                 });
-                // Keep job preparation and release tasks queued, because a release task may free disk space.
+                // Keep job preparation and release tasks queued, because a release task may free
+                // disk space.
                 let (chores, queued): (Vec<_>, Vec<_>) =
                     self.queue.drain(..).partition(|work| work.is_chore());
                 self.queue = chores.into();
@@ -35,7 +38,8 @@ impl NodeMachine {
                     self.phase = NodePhase::Ready;
                 }
             }
-            // Delete old directories only while no task runs, because a running task may be the cause of the full disk.
+            // Delete old directories only while no task runs, because a running task may be the
+            // cause of the full disk.
             Some(_) if self.running.is_empty() && now.ms >= self.swept_ms + SWEEP_EVERY_MS => {
                 self.swept_ms = now.ms;
                 let mut old = self.retention.expired(now.time, SWEEP_MAX);
@@ -43,7 +47,8 @@ impl NodeMachine {
                     old = self.retention.give_up_kept(now.time, SWEEP_MAX);
                 }
                 self.notes.extend(old.iter().cloned().map(Note::Removed));
-                let effects = Vec::from_iter((!old.is_empty()).then_some(Effect::RemoveDirectories(old)));
+                let effects =
+                    Vec::from_iter((!old.is_empty()).then_some(Effect::RemoveDirectories(old)));
                 return self.out(now, effects);
             }
             _ => return Vec::new(),

@@ -1,12 +1,16 @@
-//! The inputs and outputs of the node's state machine: clocks, attempts to run, journal records and effects.
+//! The inputs and outputs of the node's state machine: clocks, attempts to run, journal records and
+//! effects.
 //!
-//! Only journal records (`Note`, stored by `node::journal`) survive a restart of the worker; everything else is held in memory.
+//! Only journal records (`Note`, stored by `node::journal`) survive a restart of the worker;
+//! everything else is held in memory.
 
 #[cfg(doc)]
 use super::NodeMachine;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
 use lote_shared::model::{AttemptRef, IdleQuestion, StartTaskInfo, TaskKey, Timestamp};
-use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, Part, SharedJobData, TaskLaunch};
+use lote_shared::protocol::host::{
+    HostMessage, KillReason, NodeGrant, Part, SharedJobData, TaskLaunch,
+};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
@@ -28,11 +32,14 @@ pub struct Work {
 
 impl Work {
     pub(super) fn place(&self) -> DirectoryName {
-        DirectoryName { job_id: self.job.job_id.clone(), task_id: self.launch.spec.id.as_str().into() }
+        DirectoryName {
+            job_id: self.job.job_id.clone(),
+            task_id: self.launch.spec.id.as_str().into(),
+        }
     }
 
-    /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main command of a multi-node task takes none
-    /// either, but is not a chore.
+    /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main
+    /// command of a multi-node task takes none either, but is not a chore.
     pub fn is_chore(&self) -> bool {
         self.launch.slots == 0 && self.launch.part == Part::Whole
     }
@@ -66,7 +73,8 @@ pub enum Effect {
     RunStartTask {
         run: u32,
     },
-    /// End the start task's run, or the processes that it left, within `grace_ms`; `None`: the grace period of tasks.
+    /// End the start task's run, or the processes that it left, within `grace_ms`; `None`: the
+    /// grace period of tasks.
     EndStartTask {
         grace_ms: Option<u64>,
     },
@@ -103,7 +111,8 @@ pub enum Effect {
         of_slurm: Vec<SmolStr>,
     },
     Remember(Vec<Note>),
-    /// The leader needs no further reports of these attempts, so the keeper may discard their exit records.
+    /// The leader needs no further reports of these attempts, so the keeper may discard their exit
+    /// records.
     Forget(Vec<AttemptRef>),
     /// Remove the node's root; answered by [`NodeMachine::on_wiped`].
     Wipe,

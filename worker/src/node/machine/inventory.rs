@@ -1,5 +1,6 @@
-//! Reports to the leader the containers of running attempts, and the tasks whose directories the node retains. The leader replies with
-//! those of the tasks that have been deleted, in case the node missed the deletion.
+//! Reports to the leader the containers of running attempts, and the tasks whose directories the
+//! node retains. The leader replies with those of the tasks that have been deleted, in case the
+//! node missed the deletion.
 
 use super::super::retention::{DirectoryName, Retention};
 use super::{Effect, NodeMachine, Note, Now};
@@ -23,7 +24,8 @@ pub(super) struct InventoryCursor {
 }
 
 impl InventoryCursor {
-    /// Schedules the first report a full interval from now: a new node has no directories that are unknown to the leader.
+    /// Schedules the first report a full interval from now: a new node has no directories that are
+    /// unknown to the leader.
     pub fn new(now: Now) -> InventoryCursor {
         InventoryCursor { after: None, due_ms: now.ms + KEPT_AGAIN_MS }
     }
@@ -49,8 +51,8 @@ impl NodeMachine {
         let Some(running) = self.running.get_mut(&attempt) else { return Vec::new() };
         running.container = Some(id.clone());
         let attempts = vec![(attempt, AttemptFacts::of_container(id))];
-        let tell =
-            (!running.fenced).then_some(Effect::Tell(HostMessage::Facts { node: self.grant.node, attempts }));
+        let tell = (!running.fenced)
+            .then_some(Effect::Tell(HostMessage::Facts { node: self.grant.node, attempts }));
         self.out(now, tell.into_iter().collect())
     }
 
@@ -61,11 +63,13 @@ impl NodeMachine {
             self.retention.forget(place);
             self.notes.push(Note::Removed(place.clone()));
         }
-        let effects = if places.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(places)] };
+        let effects =
+            if places.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(places)] };
         self.out(now, effects)
     }
 
-    /// Returns when the next page of retained directories is due to be reported; `None` if there are none.
+    /// Returns when the next page of retained directories is due to be reported; `None` if there
+    /// are none.
     pub(super) fn inventory_due_ms(&self) -> Option<u64> {
         (!self.retention.is_empty()).then_some(self.inventory.due_ms)
     }
@@ -77,7 +81,8 @@ impl NodeMachine {
         let (tasks, last) = self.retention.page(self.inventory.after.as_ref(), KEPT_MAX);
         let is_all = tasks.len() < KEPT_MAX;
         let pause_ms = if is_all { KEPT_AGAIN_MS } else { KEPT_NEXT_MS };
-        self.inventory = InventoryCursor { after: last.filter(|_| !is_all), due_ms: now.ms + pause_ms };
+        self.inventory =
+            InventoryCursor { after: last.filter(|_| !is_all), due_ms: now.ms + pause_ms };
         if !tasks.is_empty() {
             effects.push(Effect::Tell(HostMessage::Kept { node: self.grant.node, tasks }));
         }
@@ -85,8 +90,13 @@ impl NodeMachine {
 }
 
 impl Retention {
-    /// Returns the tasks that own the next `max` directories after `after`, and the last of those directories.
-    fn page(&self, after: Option<&DirectoryName>, max: usize) -> (Vec<TaskKey>, Option<DirectoryName>) {
+    /// Returns the tasks that own the next `max` directories after `after`, and the last of those
+    /// directories.
+    fn page(
+        &self,
+        after: Option<&DirectoryName>,
+        max: usize,
+    ) -> (Vec<TaskKey>, Option<DirectoryName>) {
         let mut tasks = Vec::new();
         let mut last = None;
         for (place, task) in self.after(after).take(max) {
@@ -97,6 +107,9 @@ impl Retention {
     }
 
     fn of_tasks(&self, tasks: &BTreeSet<TaskKey>) -> Vec<DirectoryName> {
-        self.after(None).filter(|(_, task)| tasks.contains(task)).map(|(place, _)| place.clone()).collect()
+        self.after(None)
+            .filter(|(_, task)| tasks.contains(task))
+            .map(|(place, _)| place.clone())
+            .collect()
     }
 }

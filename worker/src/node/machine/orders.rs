@@ -7,7 +7,8 @@ use lote_shared::protocol::host::{HostMessage, KillReason, LeaderMessage, TaskDi
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The maximum number of remembered kill orders for attempts that have not arrived yet. A typical node never has more in transit.
+/// The maximum number of remembered kill orders for attempts that have not arrived yet. A typical
+/// node never has more in transit.
 const OVERTAKEN_MAX: usize = 4_096;
 
 impl NodeMachine {
@@ -32,11 +33,13 @@ impl NodeMachine {
             LeaderMessage::Reboot { grant, asked } => self.on_reboot(now, *grant, asked),
             LeaderMessage::Forget { tasks, .. } => self.on_forget(now, tasks),
             LeaderMessage::JobsEnded { jobs, .. } => self.on_jobs_ended(now, jobs, Vec::new()),
-            LeaderMessage::SlurmJobsEnded { jobs, of_slurm, .. } => self.on_jobs_ended(now, jobs, of_slurm),
-            // The host handles the messages that are not for a node.
-            LeaderMessage::Members { .. } | LeaderMessage::Trust(_) | LeaderMessage::RebootMachine(_) => {
-                Vec::new()
+            LeaderMessage::SlurmJobsEnded { jobs, of_slurm, .. } => {
+                self.on_jobs_ended(now, jobs, of_slurm)
             }
+            // The host handles the messages that are not for a node.
+            LeaderMessage::Members { .. }
+            | LeaderMessage::Trust(_)
+            | LeaderMessage::RebootMachine(_) => Vec::new(),
         }
     }
 
@@ -60,7 +63,8 @@ impl NodeMachine {
             running.fenced |= reason == KillReason::Fenced;
             effects.push(Effect::Kill { attempt, reason });
         } else if !self.unacknowledged.contains_key(&attempt) {
-            // The attempt is not running: it is queued, was lost in a worker restart, or is still in transit. Make sure it never starts.
+            // The attempt is not running: it is queued, was lost in a worker restart, or is still
+            // in transit. Make sure it never starts.
             self.queue.retain(|work| work.launch.attempt != attempt);
             self.overtaken.push_back(attempt);
             if self.overtaken.len() > OVERTAKEN_MAX {
@@ -107,7 +111,8 @@ impl NodeMachine {
         self.out(now, effects.into_iter().collect())
     }
 
-    /// Removes the directories of deleted tasks. Waits for a running task to end, and skips directories that a new task has taken over.
+    /// Removes the directories of deleted tasks. Waits for a running task to end, and skips
+    /// directories that a new task has taken over.
     pub fn on_clean(&mut self, now: Now, directories: Vec<TaskDirectory>) -> Vec<Effect> {
         let mut removed = Vec::new();
         for TaskDirectory { job_id, task_id, task } in directories {
@@ -124,7 +129,8 @@ impl NodeMachine {
                 removed.push(place);
             }
         }
-        let effects = if removed.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(removed)] };
+        let effects =
+            if removed.is_empty() { vec![] } else { vec![Effect::RemoveDirectories(removed)] };
         self.out(now, effects)
     }
 

@@ -1,7 +1,8 @@
 //! Reboots a node: its processes end, its files stay, and the pool's current start task runs.
 //!
-//! The leader requests a reboot once it has no task to wait for, and repeats an unconfirmed request in its next session. The worker ignores
-//! repeats that it recognises. A second reboot is harmless, since the leader assigns no tasks before the confirmation.
+//! The leader requests a reboot once it has no task to wait for, and repeats an unconfirmed request
+//! in its next session. The worker ignores repeats that it recognises. A second reboot is harmless,
+//! since the leader assigns no tasks before the confirmation.
 
 use super::setting_out::Missing;
 use super::{Effect, Leaving, NodeMachine, Note, Now};
@@ -11,7 +12,8 @@ use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase}
 
 /// The grace period for the start task's background processes.
 const SERVICES_GRACE_MS: u64 = 2_000;
-/// The delay before the start task runs again, so that the previous run's background processes have released their ports.
+/// The delay before the start task runs again, so that the previous run's background processes have
+/// released their ports.
 const SERVICES_END_MS: u64 = 2_500;
 
 /// A reboot in progress.
@@ -28,7 +30,8 @@ pub(super) struct Reboots {
     current: Option<Box<Reboot>>,
     /// The last reboot request that was carried out.
     last: Option<Timestamp>,
-    /// Counts the start task's runs, so that their keys stay unique even if the pool had no start task for a while.
+    /// Counts the start task's runs, so that their keys stay unique even if the pool had no start
+    /// task for a while.
     runs: u32,
 }
 
@@ -58,7 +61,11 @@ impl NodeMachine {
         let from_ms = now.ms + if services { SERVICES_END_MS } else { 0 };
         self.reboots.current = Some(Reboot { grant, asked, from_ms }.into());
         for work in std::mem::take(&mut self.queue).iter().filter(|work| !work.is_chore()) {
-            self.report_unstarted(now, work.launch.attempt, AttemptOutcome::Killed { exit_code: None });
+            self.report_unstarted(
+                now,
+                work.launch.attempt,
+                AttemptOutcome::Killed { exit_code: None },
+            );
         }
         self.start_again_ms = None;
         // Clear the earlier errors, which the reboot may fix. Later errors are kept.
@@ -77,7 +84,8 @@ impl NodeMachine {
 
     /// Starts the node again once everything from before the reboot has ended.
     pub(super) fn come_back(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let is_quiet = self.running.is_empty() && self.start.as_ref().is_none_or(|start| !start.active);
+        let is_quiet =
+            self.running.is_empty() && self.start.as_ref().is_none_or(|start| !start.active);
         let is_due = self.reboots.due_ms().is_some_and(|from_ms| from_ms <= now.ms);
         if !is_quiet || !is_due || self.stopping || self.leaving != Leaving::No {
             return;
@@ -91,7 +99,8 @@ impl NodeMachine {
             StartTaskProgress { run, ..StartTaskProgress::new(task, now.time) }
         });
         if let Some(start) = &self.start {
-            // Overwrite the previous run's record, so that a worker that restarts now runs the start task.
+            // Overwrite the previous run's record, so that a worker that restarts now runs the
+            // start task.
             self.notes.push(Note::StartTask { run: start.run, info: start.info.clone().into() });
         }
         self.grant = grant.clone();

@@ -1,7 +1,8 @@
 //! A node's start-up: its directories, its start task, and then its first tasks.
 //!
-//! After a restart of the host, the pool's current start task runs, because URLs in the saved start task may have expired. So such a node
-//! waits for the leader to resend its configuration (grant) in the next session.
+//! After a restart of the host, the pool's current start task runs, because URLs in the saved start
+//! task may have expired. So such a node waits for the leader to resend its configuration (grant)
+//! in the next session.
 
 use super::{Effect, Leaving, NodeMachine, Now};
 use crate::node::start::StartTaskProgress;
@@ -16,12 +17,14 @@ pub(super) struct Missing {
 }
 
 impl NodeMachine {
-    /// Makes a node that predates the host's restart wait until the leader resends its configuration (grant).
+    /// Makes a node that predates the host's restart wait until the leader resends its
+    /// configuration (grant).
     pub fn await_grant(&mut self) {
         self.missing.grant = true;
     }
 
-    /// Whether the node waits for the leader to resend its configuration (grant), which names the start task to run.
+    /// Whether the node waits for the leader to resend its configuration (grant), which names the
+    /// start task to run.
     pub fn awaits_grant(&self) -> bool {
         self.missing.grant
     }
@@ -42,11 +45,12 @@ impl NodeMachine {
         }
     }
 
-    /// Applies the leader's update of the node's slots, addresses or start task. Directories and tasks stay; a new start task takes effect
-    /// at the node's next restart.
+    /// Applies the leader's update of the node's slots, addresses or start task. Directories and
+    /// tasks stay; a new start task takes effect at the node's next restart.
     pub fn on_grant(&mut self, now: Now, grant: NodeGrant) -> Vec<Effect> {
         if std::mem::take(&mut self.missing.grant) {
-            self.start = grant.start_task.clone().map(|task| StartTaskProgress::new(task, now.time));
+            self.start =
+                grant.start_task.clone().map(|task| StartTaskProgress::new(task, now.time));
             self.grant = grant;
             return self.set_out(now);
         }
@@ -56,7 +60,11 @@ impl NodeMachine {
     }
 
     fn set_out(&mut self, now: Now) -> Vec<Effect> {
-        if self.missing.directories || self.missing.grant || self.stopping || self.leaving != Leaving::No {
+        if self.missing.directories
+            || self.missing.grant
+            || self.stopping
+            || self.leaving != Leaving::No
+        {
             return self.out(now, Vec::new());
         }
         let mut effects = Vec::new();

@@ -1,11 +1,12 @@
-//! Tests of the node state machine. `Bench` stands in for the node's actor: it feeds inputs and checks the effects as short strings.
+//! Tests of the node state machine. `Bench` stands in for the node's actor: it feeds inputs and
+//! checks the effects as short strings.
 
 mod directories;
 
 use super::*;
 use lote_shared::model::{
-    AccountId, Attempt, EnvironmentSetting, FailureInfo, NodeKey, TaskId, TaskKey, TaskResult, Timestamp,
-    UserIdentity,
+    AccountId, Attempt, EnvironmentSetting, FailureInfo, NodeKey, TaskId, TaskKey, TaskResult,
+    Timestamp, UserIdentity,
 };
 use lote_shared::protocol::host::{TaskDirectory, TaskLaunch};
 use lote_shared::spec::{StartTask, TaskSpec};
@@ -85,8 +86,12 @@ fn words(effects: &[Effect]) -> Vec<String> {
             Effect::Tell(HostMessage::Rebooted { asked, .. }) => format!("rebooted {asked:?}"),
             Effect::Regrant(grant) => format!("{} slots", grant.slots),
             Effect::Tell(HostMessage::Kept { tasks, .. }) => format!("kept {}", tasks.len()),
-            Effect::Tell(HostMessage::HaveJobsEnded { jobs, .. }) => format!("has {} ended", jobs.join(" ")),
-            Effect::Tell(HostMessage::Facts { attempts, .. }) if attempts[0].1.container.is_some() => {
+            Effect::Tell(HostMessage::HaveJobsEnded { jobs, .. }) => {
+                format!("has {} ended", jobs.join(" "))
+            }
+            Effect::Tell(HostMessage::Facts { attempts, .. })
+                if attempts[0].1.container.is_some() =>
+            {
                 format!(
                     "in {}",
                     attempts
@@ -99,7 +104,12 @@ fn words(effects: &[Effect]) -> Vec<String> {
             Effect::Tell(HostMessage::Report { attempts, .. }) => {
                 let report = |r: &AttemptReport| match (&r.started, &r.end) {
                     (Some(_), None) => format!("{}+", r.attempt.task),
-                    (_, Some(AttemptEnd { outcome: AttemptOutcome::Exited { exit_code, .. }, .. })) => {
+                    (
+                        _,
+                        Some(AttemptEnd {
+                            outcome: AttemptOutcome::Exited { exit_code, .. }, ..
+                        }),
+                    ) => {
                         format!("{}={exit_code}", r.attempt.task)
                     }
                     (_, Some(AttemptEnd { outcome: AttemptOutcome::Lost { .. }, .. })) => {
@@ -151,7 +161,12 @@ impl Bench {
         Bench { machine, ms: 1_000 }
     }
 
-    fn check(&mut self, at: u64, step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>, expected: &[&str]) {
+    fn check(
+        &mut self,
+        at: u64,
+        step: impl FnOnce(&mut NodeMachine, Now) -> Vec<Effect>,
+        expected: &[&str],
+    ) {
         self.ms = 1_000 + at;
         let now = self.now();
         let effects = step(&mut self.machine, now);
@@ -211,7 +226,11 @@ fn a_start_is_reported_with_others_and_alone_only_if_the_task_lives() {
 #[test]
 fn reports_are_gathered() {
     let mut bench = Bench::ready(4);
-    bench.chunk(10, (1..=4).map(|n| launch(n, 1)).collect(), &["start 1", "start 2", "start 3", "start 4"]);
+    bench.chunk(
+        10,
+        (1..=4).map(|n| launch(n, 1)).collect(),
+        &["start 1", "start 2", "start 3", "start 4"],
+    );
     bench.ends(20, 1, exited(0), &["remember 1", "report 1=0", "ask 24"]);
     bench.ends(20, 2, exited(0), &[]);
     bench.ends(21, 3, exited(0), &[]);
@@ -234,7 +253,10 @@ fn reports_are_gathered() {
     for task in 1..=300 {
         let now = bench.now();
         let effects = bench.machine.on_attempt_ended(now, attempt(task), exited(0), 0);
-        messages += effects.iter().filter(|e| matches!(e, Effect::Tell(HostMessage::Report { .. }))).count();
+        messages += effects
+            .iter()
+            .filter(|e| matches!(e, Effect::Tell(HostMessage::Report { .. })))
+            .count();
     }
     assert_eq!(messages, 2, "the first at once, then 256 in one");
 }
@@ -245,21 +267,27 @@ fn the_ask_follows_the_length_of_tasks() {
     bench.chunk(0, vec![launch(1, 1), launch(2, 1)], &["start 1", "start 2"]);
     bench.ends(1, 1, exited(0), &["remember 1", "report 1=0", "ask 102"]);
     bench.chunk(2, (3..=10).map(|n| launch(n, 1)).collect(), &["start 3"]);
-    // Both slots stay busy and no task ends: tasks now count as long, and the node stops prefetching.
+    // Both slots stay busy and no task ends: tasks now count as long, and the node stops
+    // prefetching.
     bench.tick(51, &["ask 4"]);
     assert!(bench.next_tick() <= Some(171));
     bench.tick(171, &["ask 2"]);
 }
 
-/// Found by the simulator (slow-log, seed 379): a lease had expired, the keeper refused the queued attempts, and the node
-/// asked for 202 slots' worth of 1.5 s tasks while other nodes were idle.
+/// Found by the simulator (slow-log, seed 379): a lease had expired, the keeper refused the queued
+/// attempts, and the node asked for 202 slots' worth of 1.5 s tasks while other nodes were idle.
 #[test]
 fn attempts_that_were_refused_or_killed_do_not_make_tasks_look_short() {
     let mut bench = Bench::ready(2);
     let lost = AttemptOutcome::Lost { reason: "the lease has run out".into() };
     bench.chunk(0, vec![launch(1, 1), launch(2, 1)], &["start 1", "start 2"]);
     bench.ends(1, 1, lost, &["remember 1", "report 1 lost"]);
-    bench.ends(4, 2, AttemptOutcome::Killed { exit_code: Some(137) }, &["remember 1", "report 2 killed"]);
+    bench.ends(
+        4,
+        2,
+        AttemptOutcome::Killed { exit_code: Some(137) },
+        &["remember 1", "report 2 killed"],
+    );
 }
 
 #[test]
@@ -282,7 +310,12 @@ fn kills_reach_running_queued_and_unknown_attempts() {
     bench.check(30, kill(1, KillReason::Ended), &["kill 1 Ended"]);
     bench.check(40, kill(9, KillReason::Requeued), &["report 9 killed"]);
     // A kill after 50 ms is no sign that tasks are short: the node asks for no more slots.
-    bench.ends(50, 1, AttemptOutcome::Killed { exit_code: Some(143) }, &["remember 1", "report 1 killed"]);
+    bench.ends(
+        50,
+        1,
+        AttemptOutcome::Killed { exit_code: Some(143) },
+        &["remember 1", "report 1 killed"],
+    );
     // A repeated kill has no effect: the report is already on its way.
     bench.check(60, kill(1, KillReason::Ended), &[]);
     assert_eq!(bench.machine.inventory(), [1, 2, 9].map(attempt));
@@ -290,7 +323,11 @@ fn kills_reach_running_queued_and_unknown_attempts() {
     bench.chunk(70, vec![launch(4, 1)], &["start 4"]);
     bench.check(80, kill(4, KillReason::Fenced), &["kill 4 Fenced"]);
     bench.ends(90, 4, AttemptOutcome::Killed { exit_code: None }, &["forget 1", "remember 1"]);
-    assert_eq!(bench.machine.inventory(), [1, 2, 9].map(attempt), "a fenced attempt leaves no word");
+    assert_eq!(
+        bench.machine.inventory(),
+        [1, 2, 9].map(attempt),
+        "a fenced attempt leaves no word"
+    );
 }
 
 #[test]
@@ -314,13 +351,22 @@ fn two_attempts_of_one_task_never_share_the_directory() {
     let mut second = launch(1, 1);
     second.attempt.attempt = Attempt(2);
     bench.chunk(20, vec![second], &[]);
-    bench.ends(900, 1, AttemptOutcome::Killed { exit_code: None }, &["forget 1", "start 1", "remember 1"]);
+    bench.ends(
+        900,
+        1,
+        AttemptOutcome::Killed { exit_code: None },
+        &["forget 1", "start 1", "remember 1"],
+    );
 }
 
 #[test]
 fn the_start_task_gates_the_node_if_it_is_to() {
     let mut bench = Bench::granted(grant(1, start_task(1, true)));
-    bench.check(0, |m, now| m.on_directories(now, Ok(())), &["run start task 1", "WaitingForStartTask"]);
+    bench.check(
+        0,
+        |m, now| m.on_directories(now, Ok(())),
+        &["run start task 1", "WaitingForStartTask"],
+    );
     bench.chunk(1, vec![launch(1, 1)], &[]);
     let ended = |outcome| move |m: &mut NodeMachine, now| m.on_start_task_ended(now, outcome);
     bench.check(10, ended(exited(3)), &["WaitingForStartTask"]);
@@ -329,7 +375,10 @@ fn the_start_task_gates_the_node_if_it_is_to() {
     bench.tick(1_010, &["run start task 2", "WaitingForStartTask"]);
     bench.check(1_100, ended(exited(0)), &["Ready", "start 1", "remember 1", "ask 1"]);
     let info = bench.machine.start.as_ref().unwrap().info.clone();
-    assert_eq!((info.retry_count, info.exit_code, info.result), (1, Some(0), Some(TaskResult::Success)));
+    assert_eq!(
+        (info.retry_count, info.exit_code, info.result),
+        (1, Some(0), Some(TaskResult::Success))
+    );
     assert_eq!(info.start_time, Timestamp(EPOCH + 2_010), "of the last run");
     assert_eq!(info.last_retry_time, Some(Timestamp(EPOCH + 1_010)));
 }
@@ -339,8 +388,16 @@ fn a_failed_start_task_bars_the_node() {
     let failure = || FailureInfo::user("BlobNotFound", "x");
     for (outcome, retries) in [(exited(3), 0), (AttemptOutcome::NotStarted(failure().into()), 5)] {
         let mut bench = Bench::granted(grant(1, start_task(retries, true)));
-        bench.check(0, |m, now| m.on_directories(now, Ok(())), &["run start task 1", "WaitingForStartTask"]);
-        bench.check(10, |m, now| m.on_start_task_ended(now, outcome), &["StartTaskFailed", "remember 1"]);
+        bench.check(
+            0,
+            |m, now| m.on_directories(now, Ok(())),
+            &["run start task 1", "WaitingForStartTask"],
+        );
+        bench.check(
+            10,
+            |m, now| m.on_start_task_ended(now, outcome),
+            &["StartTaskFailed", "remember 1"],
+        );
         assert_eq!(bench.next_tick(), None);
         bench.chunk(20, vec![launch(1, 1)], &[]);
         let info = bench.machine.start.as_ref().unwrap().info.clone();
@@ -348,7 +405,11 @@ fn a_failed_start_task_bars_the_node() {
     }
     // A failure of the host does not count against the start task.
     let mut bench = Bench::granted(grant(1, start_task(0, true)));
-    bench.check(0, |m, now| m.on_directories(now, Ok(())), &["run start task 1", "WaitingForStartTask"]);
+    bench.check(
+        0,
+        |m, now| m.on_directories(now, Ok(())),
+        &["run start task 1", "WaitingForStartTask"],
+    );
     bench.check(10, |m, now| m.on_start_task_ended(now, lost("x")), &["WaitingForStartTask"]);
     bench.tick(1_010, &["run start task 2", "WaitingForStartTask"]);
 }
@@ -370,7 +431,8 @@ fn without_waiting_the_start_task_runs_beside_the_tasks() {
 #[test]
 fn a_node_without_directories_is_unusable() {
     let mut bench = Bench::granted(grant(1, start_task(0, true)));
-    let error = NodeError { code: "NodeDirectoriesFailed".into(), message: "m".into(), details: vec![] };
+    let error =
+        NodeError { code: "NodeDirectoriesFailed".into(), message: "m".into(), details: vec![] };
     bench.check(0, |m, now| m.on_directories(now, Err(error)), &["Unusable"]);
     bench.chunk(1, vec![launch(1, 1)], &["report 1 lost"]);
 
@@ -407,27 +469,51 @@ fn a_node_that_starts_anew_ends_everything_and_runs_the_new_start_task() {
     let mut bench = Bench::granted(grant(1, start_task(0, true)));
     let directories = |m: &mut NodeMachine, now| m.on_directories(now, Ok(()));
     bench.check(0, directories, &["run start task 1", "WaitingForStartTask"]);
-    bench.check(10, |m, now| m.on_start_task_ended(now, exited(0)), &["Ready", "remember 1", "ask 1"]);
+    bench.check(
+        10,
+        |m, now| m.on_start_task_ended(now, exited(0)),
+        &["Ready", "remember 1", "ask 1"],
+    );
     bench.chunk(20, vec![launch(1, 1), launch(2, 1)], &["start 1"]);
     let reboot = |asked| {
-        move |m: &mut NodeMachine, now| m.on_reboot(now, grant(3, start_task(0, true)), Timestamp(asked))
+        move |m: &mut NodeMachine, now| {
+            m.on_reboot(now, grant(3, start_task(0, true)), Timestamp(asked))
+        }
     };
-    let ends = ["kill 1 Requeued", "EndStartTask { grace_ms: Some(2000) }", "report 2 killed", "ask 0"];
+    let ends =
+        ["kill 1 Requeued", "EndStartTask { grace_ms: Some(2000) }", "report 2 killed", "ask 0"];
     bench.check(30, reboot(5), &ends);
     bench.check(31, reboot(5), &[]);
     bench.chunk(32, vec![launch(3, 1)], &["report 3 killed"]);
-    bench.ends(40, 1, AttemptOutcome::Killed { exit_code: None }, &["remember 1", "report 1 killed"]);
+    bench.ends(
+        40,
+        1,
+        AttemptOutcome::Killed { exit_code: None },
+        &["remember 1", "report 1 killed"],
+    );
     // Processes that the start task left running get a grace period.
     assert_eq!(bench.next_tick(), Some(2_530));
     let rebooted = format!("rebooted {:?}", Timestamp(5));
     bench.tick(2_530, &["3 slots", "remember 1", &rebooted, "Starting", "MakeDirectories"]);
     bench.check(2_531, reboot(5), &[&rebooted, "Starting"]);
     bench.check(2_540, directories, &["run start task 2", "WaitingForStartTask"]);
-    bench.check(2_550, |m, now| m.on_start_task_ended(now, exited(0)), &["Ready", "remember 1", "ask 3"]);
+    bench.check(
+        2_550,
+        |m, now| m.on_start_task_ended(now, exited(0)),
+        &["Ready", "remember 1", "ask 3"],
+    );
     // A node that is revoked during a reboot is wiped.
     bench.chunk(2_560, vec![launch(4, 1)], &["start 4"]);
-    bench.check(2_570, reboot(6), &["kill 4 Requeued", "EndStartTask { grace_ms: Some(2000) }", "ask 0"]);
-    bench.check(2_571, NodeMachine::on_revoke, &["kill 4 Requeued", "EndStartTask { grace_ms: None }"]);
+    bench.check(
+        2_570,
+        reboot(6),
+        &["kill 4 Requeued", "EndStartTask { grace_ms: Some(2000) }", "ask 0"],
+    );
+    bench.check(
+        2_571,
+        NodeMachine::on_revoke,
+        &["kill 4 Requeued", "EndStartTask { grace_ms: None }"],
+    );
     bench.ends(
         2_580,
         4,
@@ -518,7 +604,8 @@ fn a_session_reconciles_and_tells_again() {
     let keep: BTreeSet<AttemptRef> = [1, 4].map(attempt).into();
     let session = move |m: &mut NodeMachine, now| m.on_session(now, &keep, true);
     bench.check(610, session, &["kill 2 Fenced", "Ready", "report 1=0 3=0", "ask 2"]);
-    // The start of the running task is reported to the new leader, since a report to the old one may be lost.
+    // The start of the running task is reported to the new leader, since a report to the old one
+    // may be lost.
     bench.tick(850, &["report 4+"]);
     bench.ends(860, 2, AttemptOutcome::Killed { exit_code: None }, &["forget 1", "remember 1"]);
     let keep: BTreeSet<AttemptRef> = [1, 4].map(attempt).into();
@@ -529,8 +616,9 @@ fn a_session_reconciles_and_tells_again() {
 fn each_leader_hears_of_containers() {
     let mut bench = Bench::ready(2);
     bench.chunk(10, vec![launch(1, 1), launch(2, 1)], &["start 1", "start 2"]);
-    let contained =
-        |task| move |m: &mut NodeMachine, now| m.on_contained(now, attempt(task), format!("c{task}"));
+    let contained = |task| {
+        move |m: &mut NodeMachine, now| m.on_contained(now, attempt(task), format!("c{task}"))
+    };
     bench.check(20, contained(1), &["in c1"]);
     bench.check(40, contained(2), &["in c2"]);
     bench.check(50, contained(3), &[]);
@@ -550,16 +638,28 @@ fn a_resumed_node_goes_on_where_it_was() {
     info.result = Some(TaskResult::Success);
     let notes = vec![
         Note::StartTask { run: 1, info: info.into() },
-        Note::Kept(place(1), RetainedDirectory { task: TaskKey(1), expires: Some(Timestamp(EPOCH + 6_000)) }),
-        Note::Kept(place(2), RetainedDirectory { task: TaskKey(2), expires: Some(Timestamp(EPOCH + 6_000)) }),
+        Note::Kept(
+            place(1),
+            RetainedDirectory { task: TaskKey(1), expires: Some(Timestamp(EPOCH + 6_000)) },
+        ),
+        Note::Kept(
+            place(2),
+            RetainedDirectory { task: TaskKey(2), expires: Some(Timestamp(EPOCH + 6_000)) },
+        ),
         Note::Removed(place(2)),
     ];
-    let (mut machine, effects) = NodeMachine::resume(grant(1, start_task(0, true)), notes, None, now);
+    let (mut machine, effects) =
+        NodeMachine::resume(grant(1, start_task(0, true)), notes, None, now);
     assert_eq!(words(&effects), ["Starting", "MakeDirectories"]);
     let job = Arc::new(SharedJobData { job_id: "j".into(), environment: vec![] });
     // An earlier attempt left an expiry time on the directory of task 3.
-    machine.retention.keep(place(3), RetainedDirectory { task: TaskKey(3), expires: Some(Timestamp(EPOCH)) });
-    machine.on_adopted(&Work { job, launch: launch(3, 1) }, Now { ms: 100, time: Timestamp(EPOCH + 100) });
+    machine
+        .retention
+        .keep(place(3), RetainedDirectory { task: TaskKey(3), expires: Some(Timestamp(EPOCH)) });
+    machine.on_adopted(
+        &Work { job, launch: launch(3, 1) },
+        Now { ms: 100, time: Timestamp(EPOCH + 100) },
+    );
     assert_eq!(machine.inventory(), [attempt(3)]);
     assert_eq!(words(&machine.on_directories(now, Ok(()))), ["Ready", "ask 1"]);
     let effects = machine.on_attempt_ended(now, attempt(3), exited(0), 0);
@@ -567,7 +667,8 @@ fn a_resumed_node_goes_on_where_it_was() {
     let later = Now { ms: 16_000, time: Timestamp(EPOCH + 16_000) };
     assert_eq!(words(&machine.on_time(later)), ["remove t1", "remember 1"]);
 
-    // A task's next attempt started in its directory before the leader's message about the end of the previous attempt arrived.
+    // A task's next attempt started in its directory before the leader's message about the end of
+    // the previous attempt arrived.
     let (mut machine, _) = NodeMachine::resume(grant(2, None), vec![], None, now);
     let job = Arc::new(SharedJobData { job_id: "j".into(), environment: vec![] });
     let next = AttemptRef { attempt: Attempt(2), ..attempt(3) };
@@ -577,7 +678,10 @@ fn a_resumed_node_goes_on_where_it_was() {
         machine.on_adopted(&work, now);
     }
     machine.on_directories(now, Ok(()));
-    assert_eq!(words(&machine.on_attempt_ended(now, attempt(3), exited(1), 0)), ["report 3=1", "ask 202"]);
+    assert_eq!(
+        words(&machine.on_attempt_ended(now, attempt(3), exited(1), 0)),
+        ["report 3=1", "ask 202"]
+    );
     assert!(words(&machine.on_time(later)).iter().all(|word| !word.starts_with("remove")));
     assert_eq!(
         words(&machine.on_attempt_ended(later, next, exited(0), 0)),
@@ -587,7 +691,10 @@ fn a_resumed_node_goes_on_where_it_was() {
     // A start task that is still running is not started a second time.
     let (mut machine, _) = NodeMachine::resume(grant(1, start_task(0, true)), vec![], Some(4), now);
     assert_eq!(words(&machine.on_directories(now, Ok(()))), ["WaitingForStartTask"]);
-    assert_eq!(words(&machine.on_start_task_ended(now, exited(0))), ["Ready", "remember 1", "ask 1"]);
+    assert_eq!(
+        words(&machine.on_start_task_ended(now, exited(0))),
+        ["Ready", "remember 1", "ask 1"]
+    );
 }
 
 /// `pools-and-nodes.md` §6.2: a changed start task takes effect when the node restarts.
@@ -597,7 +704,8 @@ fn after_a_restart_of_the_host_the_start_task_is_the_pools() {
     let directories = |m: &mut NodeMachine| words(&m.on_directories(now, Ok(())));
     let granted = |m: &mut NodeMachine, start| words(&m.on_grant(now, grant(1, start)));
     for is_granted_first in [false, true] {
-        let (mut machine, _) = NodeMachine::resume(grant(1, start_task(0, true)), vec![], None, now);
+        let (mut machine, _) =
+            NodeMachine::resume(grant(1, start_task(0, true)), vec![], None, now);
         machine.await_grant();
         let changed = start_task(7, true);
         let expected = ["run start task 1", "WaitingForStartTask"];
@@ -626,11 +734,16 @@ fn a_task_on_several_nodes_has_two_attempts_in_one_place_on_its_primary() {
     };
     let part = Part::Coordination { task: TaskKey(1), number: 0, common: 0 };
     bench.check(10, |m, now| m.on_chunk(now, chunk(coordination, part)), &["start 2"]);
-    let told = "Tell(Coordinated { node: NodeKey(7), attempts: [AttemptRef { task: TaskKey(2), attempt: Attempt(1) }] })";
+    let told = "Tell(Coordinated { node: NodeKey(7), attempts: [AttemptRef { task: TaskKey(2), \
+                attempt: Attempt(1) }] })";
     bench.check(20, |m, now| m.on_coordinated(now, attempt(2)), &["report 2+", told]);
     // The node repeats the message, because a new leader may not have received it.
     let keep = BTreeSet::from([attempt(2)]);
-    bench.check(30, |m, now| m.on_session(now, &keep, true), &["report 2+", told, "Ready", "ask 1"]);
+    bench.check(
+        30,
+        |m, now| m.on_session(now, &keep, true),
+        &["report 2+", told, "Ready", "ask 1"],
+    );
     bench.check(40, |m, now| m.on_chunk(now, chunk(launch(1, 0), Part::Application)), &["start 1"]);
     // Another task waits until both attempts have ended.
     bench.chunk(50, vec![launch(3, 1)], &[]);

@@ -1,5 +1,5 @@
-//! The agent on one host of a job. For each step, it starts a process (a part) that runs the step's tasks on this host and takes over the
-//! connection to `srun`.
+//! The agent on one host of a job. For each step, it starts a process (a part) that runs the step's
+//! tasks on this host and takes over the connection to `srun`.
 
 use super::{handshake, own_name, ports};
 use crate::wire::PartSpec;
@@ -33,14 +33,17 @@ pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
             // The error may be transient, such as too many open files, so keep serving.
             Err(error) => {
                 eprintln!(
-                    "lote: a request for a step could not be accepted; trying again in a second: {error}"
+                    "lote: a request for a step could not be accepted; trying again in a second: \
+                     {error}"
                 );
                 std::thread::sleep(PAUSE);
                 continue;
             }
         };
         std::thread::spawn(move || {
-            if let Err(error) = handshake::hear::<String>(&stream, &key).and_then(|hash| run(&hash, stream)) {
+            if let Err(error) =
+                handshake::hear::<String>(&stream, &key).and_then(|hash| run(&hash, stream))
+            {
                 eprintln!("lote: a step that {from} asked for: {error:#}");
             }
         });
@@ -49,8 +52,10 @@ pub fn serve(listener: &TcpListener) -> anyhow::Result<()> {
 
 fn run(hash: &str, stream: TcpStream) -> anyhow::Result<()> {
     // This path stays valid when an upgrade replaces the program.
-    let mut part =
-        Command::new("/proc/self/exe").args(["slurm", "part", hash]).stdin(OwnedFd::from(stream)).spawn()?;
+    let mut part = Command::new("/proc/self/exe")
+        .args(["slurm", "part", hash])
+        .stdin(OwnedFd::from(stream))
+        .spawn()?;
     part.wait()?;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! How the hosts of a job open a connection. They sign their requests with a secret that only tasks of the job know; as
-//! with Slurm, nothing is encrypted.
+//! How the hosts of a job open a connection. They sign their requests with a secret that only tasks
+//! of the job know; as with Slurm, nothing is encrypted.
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
@@ -11,7 +11,8 @@ use std::time::Duration;
 const LINE_MAX: u64 = 4_096;
 /// Timeout of the handshake.
 const WITHIN: Duration = Duration::from_secs(30);
-/// The variable with the attempt's secret. All of the attempt's hosts know the secret; users who can read the job do not.
+/// The variable with the attempt's secret. All of the attempt's hosts know the secret; users who
+/// can read the job do not.
 const TOKEN: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";
 
 /// The key with which this job's hosts sign their requests.

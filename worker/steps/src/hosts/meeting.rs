@@ -1,8 +1,9 @@
 //! How the first host of a job learns the agents of the others: each of them connects to it.
 //!
-//! The meeting runs in the background, so the coordination command returns at once. Until all those commands have returned, a silent host
-//! may still be downloading files. Afterwards it is unreachable, so the job's own command waits only briefly, and names the connection in
-//! the job's output.
+//! The meeting runs in the background, so the coordination command returns at once. Until all those
+//! commands have returned, a silent host may still be downloading files. Afterwards it is
+//! unreachable, so the job's own command waits only briefly, and names the connection in the job's
+//! output.
 
 use super::ports::{self, CONNECT_WITHIN};
 use super::{JobHost, handshake, own_name};
@@ -73,7 +74,9 @@ pub fn members() -> anyhow::Result<Vec<JobHost>> {
 
         if began.elapsed() > CONNECT_WITHIN {
             let mut missing = addresses()?.split_off(1);
-            missing.retain(|address| hosts[1..].iter().all(|host| host.agent.ip().to_string() != *address));
+            missing.retain(|address| {
+                hosts[1..].iter().all(|host| host.agent.ip().to_string() != *address)
+            });
             bail!(
                 "{} cannot reach {} at {}, where the machines of this job meet; {}",
                 missing.join(", "),
@@ -90,15 +93,21 @@ pub fn members() -> anyhow::Result<Vec<JobHost>> {
 pub fn open(agent_port: u16) -> anyhow::Result<TcpListener> {
     save(&[JobHost { node: own_node(), agent: (Ipv4Addr::LOCALHOST, agent_port).into() }])?;
 
-    let port: u16 = required(ADDRESS)?.rsplit_once(':').context("the meeting has no port")?.1.parse()?;
+    let port: u16 =
+        required(ADDRESS)?.rsplit_once(':').context("the meeting has no port")?.1.parse()?;
     let began = Instant::now();
     loop {
         match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)) {
             // Another job may be meeting at the same port.
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < CONNECT_WITHIN => {
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrInUse && began.elapsed() < CONNECT_WITHIN =>
+            {
                 std::thread::sleep(LOOK_EVERY)
             }
-            bound => return bound.with_context(|| format!("port {port}, where the hosts of this job meet")),
+            bound => {
+                return bound
+                    .with_context(|| format!("port {port}, where the hosts of this job meet"));
+            }
         }
     }
 }
@@ -114,14 +123,16 @@ pub fn hold(listener: &TcpListener) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds the next caller to the hosts if it belongs to the job. Only a refusal is answered, because earlier releases accept in silence.
+/// Adds the next caller to the hosts if it belongs to the job. Only a refusal is answered, because
+/// earlier releases accept in silence.
 fn receive(listener: &TcpListener, key: &[u8; 32], hosts: &mut Vec<JobHost>) -> io::Result<()> {
     let (mut stream, from) = listener.accept()?;
     match handshake::hear::<(JobNode, u16)>(&stream, key) {
         Ok((node, port)) => {
             hosts.push(JobHost { node, agent: SocketAddr::new(from.ip(), port) });
             hosts[1..].sort_by(|one, other| {
-                (sort_key(&one.node.host), one.agent).cmp(&(sort_key(&other.node.host), other.agent))
+                (sort_key(&one.node.host), one.agent)
+                    .cmp(&(sort_key(&other.node.host), other.agent))
             });
             // A host calls again if its connection broke.
             hosts.dedup();
@@ -146,7 +157,9 @@ pub fn attend(agent_port: u16) -> anyhow::Result<()> {
     let mut has_warned = false;
     while let Err(error) = call() {
         if began.elapsed() > TRY_WITHIN && !has_warned {
-            eprintln!("lote: still trying to reach the first host of this job at {address}: {error:#}");
+            eprintln!(
+                "lote: still trying to reach the first host of this job at {address}: {error:#}"
+            );
             has_warned = true;
         }
         std::thread::sleep((began.elapsed() / 10).clamp(LOOK_EVERY, RETRY_PAUSE_MAX));
@@ -172,7 +185,8 @@ mod tests {
         let calls = [(1, "n3", 3), (2, "stranger", 9), (1, "n1", 1), (1, "n3", 3)];
         let others = std::thread::spawn(move || {
             calls.map(|(key, host, port)| {
-                introduce(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port)).is_ok()
+                introduce(&TcpStream::connect(address).unwrap(), &[key; 32], &(node(host), port))
+                    .is_ok()
             })
         });
 
@@ -181,7 +195,8 @@ mod tests {
             receive(&listener, &[1; 32], &mut hosts).unwrap();
         }
         assert_eq!(others.join().unwrap(), [true, false, true, true]);
-        let told: Vec<_> = hosts.iter().map(|host| (host.node.host.as_str(), host.agent.port())).collect();
+        let told: Vec<_> =
+            hosts.iter().map(|host| (host.node.host.as_str(), host.agent.port())).collect();
         assert_eq!(told, [("n2", 2), ("n1", 1), ("n3", 3)]);
     }
 }

@@ -1,4 +1,5 @@
-//! The ports at which the machines of a job reach each other: the range of the worker's `--step-ports`.
+//! The ports at which the machines of a job reach each other: the range of the worker's
+//! `--step-ports`.
 
 use crate::environment::variable;
 use anyhow::{Context, bail};
@@ -38,14 +39,17 @@ pub(super) fn connect(address: impl ToSocketAddrs, within: Duration) -> io::Resu
 /// What to do about a connection that fails.
 pub(super) fn remedy() -> anyhow::Result<String> {
     Ok(format!(
-        "open the TCP ports {} between the workers in the firewall, or correct the address with the worker's --advertise",
+        "open the TCP ports {} between the workers in the firewall, or correct the address with \
+         the worker's --advertise",
         range()?
     ))
 }
 
-/// The variables that keep Open MPI, MPICH and Intel MPI to the range. A group is left out if the user has set one of its variables.
+/// The variables that keep Open MPI, MPICH and Intel MPI to the range. A group is left out if the
+/// user has set one of its variables.
 ///
-/// Open MPI's `mpirun` gets no range (`oob_tcp_dynamic_ipv4_ports`): it would listen at every port of it, and leave none for other jobs.
+/// Open MPI's `mpirun` gets no range (`oob_tcp_dynamic_ipv4_ports`): it would listen at every port
+/// of it, and leave none for other jobs.
 pub fn mpi_variables() -> anyhow::Result<Vec<(&'static str, String)>> {
     let ports = range()?.unreserved();
     let with_colon = format!("{}:{}", ports.start(), ports.end());
@@ -63,7 +67,8 @@ pub fn mpi_variables() -> anyhow::Result<Vec<(&'static str, String)>> {
             ("I_MPI_PORT_RANGE", with_colon),
         ],
     ];
-    let unset =
-        groups.into_iter().filter(|group| group.iter().all(|(name, _)| std::env::var_os(name).is_none()));
+    let unset = groups
+        .into_iter()
+        .filter(|group| group.iter().all(|(name, _)| std::env::var_os(name).is_none()));
     Ok(unset.flatten().collect())
 }

@@ -14,7 +14,8 @@ pub const VARIABLE: &str = "LOTE_PMIX";
 pub(crate) const SEARCH_PATH: &str = "LD_LIBRARY_PATH";
 /// Where an installation has the library, seen from its programs.
 const FROM_PROGRAMS: [&str; 4] = ["../lib", "../lib64", "../lib/openmpi", "../lib64/openmpi"];
-/// The system's library must not win over that of a module just because a step starts with `/usr/bin/env`.
+/// The system's library must not win over that of a module just because a step starts with
+/// `/usr/bin/env`.
 const SYSTEM_PROGRAMS: [&str; 2] = ["/usr/bin", "/bin"];
 
 pub struct PmixLibrary {
@@ -40,7 +41,8 @@ impl fmt::Display for PmixLack {
     }
 }
 
-/// Loads the first library that works. `variable` reads the tasks' environment, and `programs` are those that the tasks start.
+/// Loads the first library that works. `variable` reads the tasks' environment, and `programs` are
+/// those that the tasks start.
 pub fn find(
     variable: impl Fn(&str) -> Option<PathBuf>,
     programs: &[PathBuf],
@@ -69,15 +71,21 @@ pub fn has_open_mpi(variable: impl Fn(&str) -> Option<PathBuf>, programs: &[Path
     split_paths(&path).chain(of_programs).any(|folder| folder.join("ompi_info").is_file())
 }
 
-/// The folders to search before the system's. conda and pip install the library along with `python` and `mpirun`.
+/// The folders to search before the system's. conda and pip install the library along with `python`
+/// and `mpirun`.
 fn folders(variable: impl Fn(&str) -> Option<PathBuf>, programs: &[PathBuf]) -> Vec<PathBuf> {
     let listed = |name| -> Vec<PathBuf> {
-        split_paths(&variable(name).unwrap_or_default()).filter(|folder| folder.is_absolute()).collect()
+        split_paths(&variable(name).unwrap_or_default())
+            .filter(|folder| folder.is_absolute())
+            .collect()
     };
     let of_mpirun = listed("PATH").into_iter().find(|folder| folder.join("mpirun").is_file());
-    // Only an installation's `bin` counts: the neighbours of a folder such as `/tmp/run` belong to other users.
-    let of_programs =
-        programs.iter().filter_map(|program| program.parent()).filter(|folder| folder.ends_with("bin"));
+    // Only an installation's `bin` counts: the neighbours of a folder such as `/tmp/run` belong to
+    // other users.
+    let of_programs = programs
+        .iter()
+        .filter_map(|program| program.parent())
+        .filter(|folder| folder.ends_with("bin"));
 
     of_programs
         .chain(of_mpirun.as_deref())
@@ -100,8 +108,10 @@ mod tests {
     #[test]
     fn only_installations_and_absolute_folders_are_searched() {
         let variable = |name: &str| (name == SEARCH_PATH).then(|| ":.:/module/lib".into());
-        let found =
-            folders(variable, &["/usr/bin/env", "/tmp/run/a.out", "/venv/bin/python"].map(PathBuf::from));
+        let found = folders(
+            variable,
+            &["/usr/bin/env", "/tmp/run/a.out", "/venv/bin/python"].map(PathBuf::from),
+        );
 
         let of_venv = FROM_PROGRAMS.map(|folder| Path::new("/venv/bin").join(folder));
         assert_eq!(found, [&of_venv[..], &["/module/lib".into()]].concat());

@@ -1,6 +1,7 @@
 //! The server of PMI-1, through which the ranks of MPICH and its relatives find each other. Pure.
 //!
-//! A rank writes one line of `name=value` words to an inherited socket, and waits for one line in return.
+//! A rank writes one line of `name=value` words to an inherited socket, and waits for one line in
+//! return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates the server. `nodes` has the node of each rank. `name` must differ between programs on one machine.
+    /// Creates the server. `nodes` has the node of each rank. `name` must differ between programs
+    /// on one machine.
     pub fn new(name: &str, nodes: &[u32]) -> Server {
         // Omit a mapping that is too long; the ranks then compare their host names.
         let mapping = Some(mapping(nodes)).filter(|text| text.len() < VALUE_MAX);
@@ -49,16 +51,21 @@ impl Server {
         let answer = |text: &str| Effect::Answer(rank, format!("cmd={text}"));
         let only = match word("cmd") {
             "init" if word("pmi_version") == "1" => {
-                return vec![Effect::Joined, answer("response_to_init pmi_version=1 pmi_subversion=1 rc=0")];
+                return vec![
+                    Effect::Joined,
+                    answer("response_to_init pmi_version=1 pmi_subversion=1 rc=0"),
+                ];
             }
-            "init" => {
-                Effect::Refuse("it speaks PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned())
-            }
+            "init" => Effect::Refuse(
+                "it speaks PMI-2; link it with an MPI that has PMI-1 or PMIx".to_owned(),
+            ),
             "finalize" => return vec![Effect::Finalized, answer("finalize_ack")],
-            "abort" => Effect::Abort(word("exitcode").parse::<i32>().map_or(1, |code| code.to_le_bytes()[0])),
-            "get_maxes" => {
-                answer(&format!("maxes kvsname_max=256 keylen_max={KEY_MAX} vallen_max={VALUE_MAX}"))
-            }
+            "abort" => Effect::Abort(
+                word("exitcode").parse::<i32>().map_or(1, |code| code.to_le_bytes()[0]),
+            ),
+            "get_maxes" => answer(&format!(
+                "maxes kvsname_max=256 keylen_max={KEY_MAX} vallen_max={VALUE_MAX}"
+            )),
             "get_appnum" => answer("appnum appnum=0"),
             "get_universe_size" => answer(&format!("universe_size size={}", self.size)),
             "get_my_kvsname" => answer(&format!("my_kvsname kvsname={}", self.name)),
@@ -118,7 +125,10 @@ mod tests {
         let answer = |rank, text: &str| Effect::Answer(rank, text.to_owned());
         server.handle(0, "cmd=put kvsname=j key=card value=port=7");
         assert_eq!(server.handle(0, "cmd=barrier_in"), []);
-        assert_eq!(server.handle(1, "cmd=barrier_in"), [0, 1].map(|rank| answer(rank, "cmd=barrier_out")));
+        assert_eq!(
+            server.handle(1, "cmd=barrier_in"),
+            [0, 1].map(|rank| answer(rank, "cmd=barrier_out"))
+        );
         assert_eq!(
             server.handle(1, "cmd=get kvsname=j key=card"),
             [answer(1, "cmd=get_result rc=0 msg=success value=port=7")]

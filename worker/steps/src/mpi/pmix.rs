@@ -1,6 +1,8 @@
-//! Serves the ranks of Open MPI through the machine's `libpmix`, which is loaded when a step starts.
+//! Serves the ranks of Open MPI through the machine's `libpmix`, which is loaded when a step
+//! starts.
 //!
-//! The library implements the protocol, and calls back for operations that span machines. The types follow the PMIx standard's ABI.
+//! The library implements the protocol, and calls back for operations that span machines. The types
+//! follow the PMIx standard's ABI.
 
 #![allow(unsafe_code)]
 
@@ -72,7 +74,11 @@ impl Info {
     }
 
     fn text(key: &str, text: &str) -> Info {
-        Info::new(key, 3, Data { pointer: CString::new(text).unwrap_or_default().into_raw().cast() })
+        Info::new(
+            key,
+            3,
+            Data { pointer: CString::new(text).unwrap_or_default().into_raw().cast() },
+        )
     }
 
     fn short(key: &str, short: u16) -> Info {
@@ -93,7 +99,8 @@ impl Info {
     }
 }
 
-/// The channel to the launcher. It is global, because the library's callbacks have no context argument for it.
+/// The channel to the launcher. It is global, because the library's callbacks have no context
+/// argument for it.
 static LAUNCHER: OnceLock<Arc<Outbox<FromPart>>> = OnceLock::new();
 /// The ranks of each open fence, its callback, and the address of that callback's context.
 static FENCES: Mutex<Vec<(Vec<u32>, FenceCompletion, usize)>> = Mutex::new(Vec::new());
@@ -112,11 +119,18 @@ impl Server {
         launcher: &Arc<Outbox<FromPart>>,
     ) -> anyhow::Result<Server> {
         type Init = unsafe extern "C" fn(*const *const (), *const Info, usize) -> Status;
-        type Register =
-            unsafe extern "C" fn(*const u8, c_int, *const Info, usize, Completion, Opaque) -> Status;
+        type Register = unsafe extern "C" fn(
+            *const u8,
+            c_int,
+            *const Info,
+            usize,
+            Completion,
+            Opaque,
+        ) -> Status;
 
         // Leak the library, because its threads run until the process ends.
-        let server = Server { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
+        let server =
+            Server { library: Box::leak(Box::new(library)), namespace: padded(&world.name) };
         LAUNCHER.get_or_init(|| Arc::clone(launcher));
         std::fs::create_dir_all(folder)?;
         let folder = folder.to_string_lossy();
@@ -128,14 +142,20 @@ impl Server {
             on_abort as _,
             on_fence as _,
         ]);
-        let own =
-            [Info::text("srvr.tmpdir", &folder), Info::text("hname", &world.hosts[world.own_part as usize])];
+        let own = [
+            Info::text("srvr.tmpdir", &folder),
+            Info::text("hname", &world.hosts[world.own_part as usize]),
+        ];
         let job = describe(world, &folder);
         let ranks = c_int::try_from(world.ranks_of(world.own_part).count())?;
-        // SAFETY: the functions have these types in every version, and the arrays outlive the calls.
+        // SAFETY: the functions have these types in every version, and the arrays outlive the
+        // calls.
         unsafe {
-            let status =
-                server.library.get::<Init>(b"PMIx_server_init")?(callbacks.as_ptr(), own.as_ptr(), own.len());
+            let status = server.library.get::<Init>(b"PMIx_server_init")?(
+                callbacks.as_ptr(),
+                own.as_ptr(),
+                own.len(),
+            );
             ensure!(status == SUCCESS, "PMIx_server_init has failed with {status}");
             let register = server.library.get::<Register>(b"PMIx_server_register_nspace")?;
             complete(|done, context| {
@@ -145,9 +165,11 @@ impl Server {
         Ok(server)
     }
 
-    /// Registers a rank, and returns the environment variables with which the rank connects to this server.
+    /// Registers a rank, and returns the environment variables with which the rank connects to this
+    /// server.
     pub fn admit(&self, rank: u32) -> anyhow::Result<Vec<(String, String)>> {
-        type Register = unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
+        type Register =
+            unsafe extern "C" fn(&Process, u32, u32, Opaque, Completion, Opaque) -> Status;
         type SetUp = unsafe extern "C" fn(&Process, &mut *const *const c_char) -> Status;
         let process = Process { namespace: self.namespace, rank };
         let mut next = null();
@@ -159,10 +181,15 @@ impl Server {
                 register(&process, libc::geteuid(), libc::getegid(), null_mut(), done, context)
             })?;
             let status = self.library.get::<SetUp>(b"PMIx_server_setup_fork")?(&process, &mut next);
-            ensure!(status == SUCCESS && !next.is_null(), "PMIx_server_setup_fork has failed with {status}");
+            ensure!(
+                status == SUCCESS && !next.is_null(),
+                "PMIx_server_setup_fork has failed with {status}"
+            );
             while !(*next).is_null() {
                 let text = CStr::from_ptr(*next).to_string_lossy();
-                all.extend(text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())));
+                all.extend(
+                    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())),
+                );
                 next = next.add(1);
             }
         }
@@ -172,7 +199,8 @@ impl Server {
 
 /// The facts about a job that Open MPI asks for.
 fn describe(world: &MpiWorld, folder: &str) -> Vec<Info> {
-    let listed = |part: u32| world.ranks_of(part).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
+    let listed =
+        |part: u32| world.ranks_of(part).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
     let size = world.parts.len() as u32;
     let nodes = world.hosts.len() as u32;
     let own: Vec<u32> = world.ranks_of(world.own_part).collect();
@@ -231,12 +259,22 @@ fn tell(message: FromPart) {
     }
 }
 
-extern "C" fn on_connected(process: &Process, _: Opaque, _: Option<Completion>, _: Opaque) -> Status {
+extern "C" fn on_connected(
+    process: &Process,
+    _: Opaque,
+    _: Option<Completion>,
+    _: Opaque,
+) -> Status {
     tell(FromPart::Task(process.rank, TaskEvent::Joined));
     DONE
 }
 
-extern "C" fn on_finalized(process: &Process, _: Opaque, _: Option<Completion>, _: Opaque) -> Status {
+extern "C" fn on_finalized(
+    process: &Process,
+    _: Opaque,
+    _: Option<Completion>,
+    _: Opaque,
+) -> Status {
     tell(FromPart::Task(process.rank, TaskEvent::Finalized));
     DONE
 }
@@ -287,12 +325,14 @@ pub fn leave_fence(Fence { ranks, data }: Fence) {
         // SAFETY: this is the box from below, and the library releases it once.
         drop(unsafe { Box::from_raw(data.cast::<Vec<u8>>()) });
     }
-    let Some((_, done, context)) = FENCES.lock().extract_if(.., |(open, ..)| *open == ranks).next() else {
+    let Some((_, done, context)) = FENCES.lock().extract_if(.., |(open, ..)| *open == ranks).next()
+    else {
         return;
     };
     let start = if data.is_empty() { null() } else { data.as_ptr() };
     let length = data.len();
     let context = std::ptr::with_exposed_provenance_mut(context);
-    // SAFETY: the callback and its context are the library's, for one call from any thread. The data lives until `release`.
+    // SAFETY: the callback and its context are the library's, for one call from any thread. The
+    // data lives until `release`.
     unsafe { done(SUCCESS, start, length, context, release, Box::into_raw(Box::new(data)).cast()) }
 }

@@ -11,7 +11,8 @@ use std::io::{self, BufWriter, Write};
 
 /// Maximum number of outputs that are prefetched.
 const AHEAD: usize = 16;
-/// Maximum size of a prefetched output. A longer output is streamed after the preceding outputs have been printed.
+/// Maximum size of a prefetched output. A longer output is streamed after the preceding outputs
+/// have been printed.
 const AHEAD_BYTES: usize = 64 * 1_024;
 /// Maximum number of unreadable outputs that get their own message.
 const EXPLAINED_MAX: usize = 5;
@@ -26,7 +27,8 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
             cat.job
         );
     }
-    let fetched = stream::iter(&rows).map(|row| async move { (row, short_output(client, cat, row).await) });
+    let fetched =
+        stream::iter(&rows).map(|row| async move { (row, short_output(client, cat, row).await) });
     let mut fetched = fetched.buffered(AHEAD);
     let mut missing = 0;
     while let Some((row, short)) = fetched.next().await {
@@ -53,7 +55,11 @@ pub(super) async fn print(client: &Client, cat: &Cat) -> anyhow::Result<()> {
             }
         }
     }
-    ensure!(missing == 0, "the output of {missing} of {} tasks is missing or incomplete", rows.len());
+    ensure!(
+        missing == 0,
+        "the output of {missing} of {} tasks is missing or incomplete",
+        rows.len()
+    );
     Ok(())
 }
 
@@ -77,7 +83,9 @@ async fn stream_output(
 ) -> anyhow::Result<()> {
     match row.status {
         TaskStatus::NotRun => bail!("the job ended before the task started"),
-        TaskStatus::Waiting if !cat.follow => bail!("the task is waiting; --follow waits for its end"),
+        TaskStatus::Waiting if !cat.follow => {
+            bail!("the task is waiting; --follow waits for its end")
+        }
         _ => Source { cat, run: &row.run, task: &row.id }.print(client, out).await?,
     }
     ensure!(cat.follow || !row.status.is_open(), "the task is running; --follow waits for its end");

@@ -1,4 +1,5 @@
-//! The few calls of CUDA's driver library and of HIP that show whether a program can use a GPU. Both are loaded at run time.
+//! The few calls of CUDA's driver library and of HIP that show whether a program can use a GPU.
+//! Both are loaded at run time.
 
 #![expect(unsafe_code, reason = "the libraries have a C interface")]
 
@@ -38,7 +39,8 @@ pub struct Runtime {
     is_hip: bool,
 }
 
-/// Calls a function of the library, and turns its status into a `Result`. Each argument is written with its C type.
+/// Calls a function of the library, and turns its status into a `Result`. Each argument is written
+/// with its C type.
 macro_rules! call {
     ($runtime:expr, $name:expr, $($value:expr => $type:ty),*) => {
         $runtime.function::<unsafe extern "C" fn($($type),*) -> c_int>($name)
@@ -54,21 +56,27 @@ impl Runtime {
             // SAFETY: any program of the task's user would load the same library.
             match unsafe { Library::new(name) } {
                 // Leak the library, because its threads run until the process ends.
-                Ok(library) => return Ok(Runtime { library: Box::leak(Box::new(library)), is_hip }),
+                Ok(library) => {
+                    return Ok(Runtime { library: Box::leak(Box::new(library)), is_hip });
+                }
                 Err(error) => _ = first_error.get_or_insert(error.to_string()),
             }
         }
         Err(RuntimeError::NoLibrary(first_error.unwrap_or_default()))
     }
 
-    /// Starts the library, and returns the UUID of each visible GPU. Workers know no UUIDs of AMD's cards.
+    /// Starts the library, and returns the UUID of each visible GPU. Workers know no UUIDs of AMD's
+    /// cards.
     pub fn devices(&self) -> Result<Vec<Option<String>>, RuntimeError> {
         let first_call = if self.is_hip { "hipGetDeviceCount" } else { "cuInit" };
         let mut count: c_int = 0;
-        // SAFETY: the types are those of cuda.h and hip_runtime_api.h, and `count` outlives the calls.
+        // SAFETY: the types are those of cuda.h and hip_runtime_api.h, and `count` outlives the
+        // calls.
         unsafe {
             let status = if self.is_hip {
-                self.function::<unsafe extern "C" fn(*mut c_int) -> c_int>(first_call)?(&raw mut count)
+                self.function::<unsafe extern "C" fn(*mut c_int) -> c_int>(first_call)?(
+                    &raw mut count,
+                )
             } else {
                 self.function::<unsafe extern "C" fn(c_uint) -> c_int>(first_call)?(0)
             };
@@ -130,8 +138,12 @@ impl Runtime {
     }
 
     fn check(&self, function: &str, status: c_int) -> Result<(), RuntimeError> {
-        let text =
-            || format!("{function} returned {status} ({})", self.error_name(status).unwrap_or("no name"));
+        let text = || {
+            format!(
+                "{function} returned {status} ({})",
+                self.error_name(status).unwrap_or("no name")
+            )
+        };
         match status {
             SUCCESS => Ok(()),
             OUT_OF_MEMORY | DEVICE_UNAVAILABLE => Err(RuntimeError::Busy(text())),

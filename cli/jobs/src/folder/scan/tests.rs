@@ -36,7 +36,10 @@ fn only_a_line_that_names_a_key_sends_it() {
         ("!/.aws", "src/a.py"),
         ("!./src/.aws", "src/.aws/key src/a.py"),
     ] {
-        let root = project(".git/HEAD .netrc .ssh/id src/.aws/key src/a.py lote-conflicts/x", &[("", lines)]);
+        let root = project(
+            ".git/HEAD .netrc .ssh/id src/.aws/key src/a.py lote-conflicts/x",
+            &[("", lines)],
+        );
         assert_eq!(sent(&root, Purpose::Snapshot), expected, "{lines:?}");
     }
 }
@@ -63,7 +66,8 @@ fn a_copy_has_keys_and_ignored_files_and_warns_of_them() {
 fn a_broken_ignore_file_stops_only_a_snapshot() {
     let root = project("a", &[("", "[z-a]")]);
     assert!(
-        Scan::of(root.path(), Purpose::Snapshot).is_err_and(|error| error.to_string().contains(IGNORE_FILE))
+        Scan::of(root.path(), Purpose::Snapshot)
+            .is_err_and(|error| error.to_string().contains(IGNORE_FILE))
     );
     assert_eq!(sent(&root, Purpose::Copy), "a");
 }

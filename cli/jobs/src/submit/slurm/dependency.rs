@@ -30,8 +30,12 @@ pub enum JobNaming {
 #[error("{0}")]
 pub struct InvalidDependency(String);
 
-/// Parses a list of dependencies. The flag is `true` if the job may start once any dependency is met.
-pub fn parse(text: &str, naming: JobNaming) -> Result<(Vec<JobDependency>, bool), InvalidDependency> {
+/// Parses a list of dependencies. The flag is `true` if the job may start once any dependency is
+/// met.
+pub fn parse(
+    text: &str,
+    naming: JobNaming,
+) -> Result<(Vec<JobDependency>, bool), InvalidDependency> {
     let any = text.contains('?');
     if any && text.contains(',') {
         return Err(InvalidDependency(
@@ -89,12 +93,17 @@ fn on_job(job: &str, until: Until, naming: JobNaming) -> Result<Vec<JobDependenc
 
     let whole = JobDependency::new(other, until);
     let Some(index) = index.filter(|index| index != "*") else { return Ok(vec![whole]) };
-    Ok(tasks(&index)?.into_iter().map(|task| JobDependency { task: Some(task), ..whole.clone() }).collect())
+    Ok(tasks(&index)?
+        .into_iter()
+        .map(|task| JobDependency { task: Some(task), ..whole.clone() })
+        .collect())
 }
 
-/// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. Only the cluster can resolve their short numbers.
+/// Parses `12`, `12_3`, `12_[4-9]` and the long job numbers of array tasks. Only the cluster can
+/// resolve their short numbers.
 pub fn job_and_index(text: &str) -> Option<(u64, Option<String>)> {
-    let (number, index) = text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
+    let (number, index) =
+        text.split_once(['_', '.']).map_or((text, None), |(job, rest)| (job, Some(rest)));
     let (job, own) = job_of(number.parse().ok()?);
     let index = index.filter(|_| text.contains('_')).and_then(|index| index.split('.').next());
     let index = index.map(|index| index.trim_matches(['[', ']']).to_owned());
@@ -108,7 +117,10 @@ pub fn tasks(index: &str) -> Result<Vec<TaskId>, String> {
     if numbers.count() > TASKS_MAX {
         return Err(format!("`{index}` names more than {TASKS_MAX} tasks; name the whole job"));
     }
-    numbers.texts(numbers.ranges()).map(|id| TaskId::new(&id).map_err(|error| error.to_string())).collect()
+    numbers
+        .texts(numbers.ranges())
+        .map(|id| TaskId::new(&id).map_err(|error| error.to_string()))
+        .collect()
 }
 
 /// The dependencies that are not met, as `squeue` and `scontrol` show them.
@@ -117,7 +129,8 @@ pub fn shown(start: &StartConditions) -> Option<String> {
         if dependency.on == OtherJob::Singleton {
             return "singleton(unfulfilled)".to_owned();
         }
-        let kind = KINDS.iter().find(|(_, until)| *until == dependency.until).map_or("", |(name, _)| name);
+        let kind =
+            KINDS.iter().find(|(_, until)| *until == dependency.until).map_or("", |(name, _)| name);
         let task = dependency.task.as_ref().map_or_else(String::new, |task| format!("_{task}"));
         format!("{kind}:{}{task}(unfulfilled)", dependency.found.unwrap_or_default().0)
     };

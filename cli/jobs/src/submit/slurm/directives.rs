@@ -166,7 +166,8 @@ mod tests {
             ("hetjob", "hetjob="),
             ("--comment=it's", "comment=it's"),
         ] {
-            let found = directives(&format!("#!/bin/bash\n\n#SBATCH {line}\necho\n#SBATCH --late=1\n"));
+            let found =
+                directives(&format!("#!/bin/bash\n\n#SBATCH {line}\necho\n#SBATCH --late=1\n"));
             let found: Vec<String> = found
                 .iter()
                 .map(|Directive { line, option, value }| {
@@ -176,7 +177,9 @@ mod tests {
                 .collect();
             assert_eq!(found.join(" "), expected, "{line}");
         }
-        assert!(directives("#!/bin/sh\n##SBATCH --x=1\n#SBATCHES --x=1\n# SBATCH --x=1\n").is_empty());
+        assert!(
+            directives("#!/bin/sh\n##SBATCH --x=1\n#SBATCHES --x=1\n# SBATCH --x=1\n").is_empty()
+        );
     }
 
     #[test]
@@ -190,7 +193,11 @@ mod tests {
             ("# PBS", false),
             ("#SBATCH --array=1", false),
         ] {
-            assert_eq!(foreign_directive(&format!("#!/bin/sh\n{line}\n")).is_some(), is_known, "{line}");
+            assert_eq!(
+                foreign_directive(&format!("#!/bin/sh\n{line}\n")).is_some(),
+                is_known,
+                "{line}"
+            );
         }
     }
 

@@ -3,8 +3,8 @@
 const KEYWORDS: [&str; 3] = ["ALL", "NONE", "NIL"];
 const QUOTES: [char; 2] = ['\'', '"'];
 
-/// Splits `ALL,A=1,B='x,y'` into its items. Quotes protect commas. Those around a whole item or a whole value are removed, and all others
-/// are the user's text.
+/// Splits `ALL,A=1,B='x,y'` into its items. Quotes protect commas. Those around a whole item or a
+/// whole value are removed, and all others are the user's text.
 pub fn parse(list: &str) -> Vec<String> {
     let mut items = Vec::new();
     let mut rest = list;
@@ -18,7 +18,8 @@ pub fn parse(list: &str) -> Vec<String> {
     items
 }
 
-/// Warns if an item is the rest of a value that was cut at a comma, as in `A={"x":1,"y":2}`. The text leaves values out, which may be secret.
+/// Warns if an item is the rest of a value that was cut at a comma, as in `A={"x":1,"y":2}`. The
+/// text leaves values out, which may be secret.
 pub fn warning(items: &[String]) -> Option<String> {
     let is_name = |item: &str| {
         !item.starts_with(|first: char| first.is_ascii_digit())
@@ -29,7 +30,8 @@ pub fn warning(items: &[String]) -> Option<String> {
         (!pair[1].contains('=') && !is_name(&pair[1])).then_some(name)
     })?;
     Some(format!(
-        "--export: the value of {name} ends at its first comma; write \"{name}='…'\" to keep commas"
+        "--export: the value of {name} ends at its first comma; write \"{name}='…'\" to keep \
+         commas"
     ))
 }
 
@@ -66,8 +68,9 @@ fn normalized(item: &str) -> String {
 
 /// Removes one pair of quotes that encloses all of the text.
 fn unquoted(text: &str) -> &str {
-    let inside =
-        |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote));
+    let inside = |quote: char| {
+        text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote))
+    };
     QUOTES.into_iter().find_map(inside).unwrap_or(text)
 }
 

@@ -7,13 +7,21 @@ use lote_shared::typed::hostlist;
 fn labels(text: &str) -> Result<Vec<String>, String> {
     if let Some(letter) = text.chars().find(|letter| "*!".contains(*letter)) {
         return Err(format!(
-            "Invalid feature specification: `{letter}` has no equal here; write labels of hosts as `a&b`, `a|b` or `(a|b)&c`"
+            "Invalid feature specification: `{letter}` has no equal here; write labels of hosts \
+             as `a&b`, `a|b` or `(a|b)&c`"
         ));
     }
 
-    // Brackets ask for the same one of their labels on all nodes, which changes nothing for a single label.
-    if text.split('[').skip(1).any(|rest| rest.split(']').next().is_some_and(|inside| inside.contains('|'))) {
-        return Err("Invalid feature specification: `[a|b]` has no equal here; write `a|b`, which lets the nodes of a job differ, or one label".to_owned());
+    // Brackets ask for the same one of their labels on all nodes, which changes nothing for a
+    // single label.
+    if text
+        .split('[')
+        .skip(1)
+        .any(|rest| rest.split(']').next().is_some_and(|inside| inside.contains('|')))
+    {
+        return Err("Invalid feature specification: `[a|b]` has no equal here; write `a|b`, \
+                    which lets the nodes of a job differ, or one label"
+            .to_owned());
     }
 
     let mut all = Vec::new();
@@ -24,11 +32,15 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
         match letter {
             '(' | '[' => depth += 1,
             ')' | ']' => {
-                depth = depth.checked_sub(1).ok_or("Invalid feature specification: `)` closes nothing")?
+                depth = depth
+                    .checked_sub(1)
+                    .ok_or("Invalid feature specification: `)` closes nothing")?
             }
             '&' | ',' if depth == 0 => all.push(std::mem::take(&mut one)),
             '&' | ',' => {
-                return Err("Invalid feature specification: in parentheses there is `|` alone".to_owned());
+                return Err(
+                    "Invalid feature specification: in parentheses there is `|` alone".to_owned()
+                );
             }
             letter => {
                 has_open_choice |= letter == '|' && depth == 0;
@@ -39,7 +51,9 @@ fn labels(text: &str) -> Result<Vec<String>, String> {
     all.push(one);
 
     if depth > 0 || (has_open_choice && all.len() > 1) {
-        return Err("Invalid feature specification: write `a|b` in parentheses beside `&`".to_owned());
+        return Err(
+            "Invalid feature specification: write `a|b` in parentheses beside `&`".to_owned()
+        );
     }
     if all.iter().flat_map(|one| one.split('|')).any(str::is_empty) {
         return Err("Invalid feature specification: a label is missing".to_owned());
@@ -98,10 +112,16 @@ mod tests {
 
     #[test]
     fn hosts_are_chosen_by_lists() {
-        let host =
-            |name: &str| Host { host: name.to_owned(), labels: vec!["fast".to_owned()], ..Host::default() };
+        let host = |name: &str| Host {
+            host: name.to_owned(),
+            labels: vec!["fast".to_owned()],
+            ..Host::default()
+        };
         let choice = read(Some("fast|slow"), Some("n[1-3]"), Some("n2")).unwrap().unwrap();
-        assert_eq!(["n1", "n2", "n4"].map(|name| host(name).is_among(&choice)), [true, false, false]);
+        assert_eq!(
+            ["n1", "n2", "n4"].map(|name| host(name).is_among(&choice)),
+            [true, false, false]
+        );
         assert_eq!(read(Some(" "), None, Some("")), Ok(None));
         assert!(read(None, Some("n["), None).is_err());
     }

@@ -8,7 +8,8 @@ pub fn read(text: &str, now: u64) -> Option<u64> {
     let midnight = NaiveTime::default();
     let lower = text.trim().to_lowercase();
     let begin = lower.find(['+', '-']).filter(|_| lower.starts_with("now"));
-    let (word, more) = begin.map_or((lower.as_str(), None), |at| (&lower[..at], Some(&lower[at..])));
+    let (word, more) =
+        begin.map_or((lower.as_str(), None), |at| (&lower[..at], Some(&lower[at..])));
 
     let naive = match word {
         "now" => {

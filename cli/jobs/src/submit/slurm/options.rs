@@ -3,7 +3,8 @@
 use crate::submit::getopt::Takes::{Maybe, Nothing, Value};
 use crate::submit::getopt::{OptionSpec, ignored, refused, same, warns, works};
 
-/// All options of `sbatch`, and how that command treats them. `lote job submit` supports only some (`script_options.rs`).
+/// All options of `sbatch`, and how that command treats them. `lote job submit` supports only some
+/// (`script_options.rs`).
 pub const OPTIONS: &[OptionSpec] = &[
     works("account", 'A', Value, "kept and shown"),
     ignored("acctg-freq", ' ', Value, "usage is measured all the time"),
@@ -42,7 +43,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         "dependency",
         'd',
         Value,
-        "`after`, `afterok`, `afternotok`, `afterany`, `aftercorr` and `singleton`, of jobs or of tasks of arrays; all (`,`) or any (`?`); no delays",
+        "`after`, `afterok`, `afternotok`, `afterany`, `aftercorr` and `singleton`, of jobs or of \
+         tasks of arrays; all (`,`) or any (`?`); no delays",
     ),
     works("distribution", 'm', Value, "the default for the job's steps"),
     works("error", 'e', Value, "the file for errors; without it they go to that of --output"),
@@ -79,7 +81,8 @@ pub const OPTIONS: &[OptionSpec] = &[
         "mail-type",
         ' ',
         Value,
-        "`BEGIN`, `END`, `FAIL`, `REQUEUE`, `TIME_LIMIT`, `ALL`, `ARRAY_TASKS`; the job's worker runs `sendmail`",
+        "`BEGIN`, `END`, `FAIL`, `REQUEUE`, `TIME_LIMIT`, `ALL`, `ARRAY_TASKS`; the job's worker \
+         runs `sendmail`",
     ),
     works("mail-user", ' ', Value, "the addresses; without it, your user name"),
     ignored("mcs-label", ' ', Value, "Lote has no MCS security labels"),
@@ -119,15 +122,26 @@ pub const OPTIONS: &[OptionSpec] = &[
     works("partition", 'p', Value, "a pool, or the first of several that exists"),
     ignored("power", ' ', Value, "the host decides"),
     ignored("prefer", ' ', Value, "--constraint chooses hosts"),
-    works("priority", ' ', Value, "1 to 2000, or `TOP`; the default is 1000, and only operators get more"),
+    works(
+        "priority",
+        ' ',
+        Value,
+        "1 to 2000, or `TOP`; the default is 1000, and only operators get more",
+    ),
     ignored("profile", ' ', Value, "usage is measured all the time"),
     works(
         "propagate",
         ' ',
         Maybe,
-        "the `ulimit` values that the job takes from here: `ALL` (the default), `NONE`, or a list as `STACK,NOFILE`; `MEMLOCK` is as high as the machine allows, unless the list names it",
+        "the `ulimit` values that the job takes from here: `ALL` (the default), `NONE`, or a list \
+         as `STACK,NOFILE`; `MEMLOCK` is as high as the machine allows, unless the list names it",
     ),
-    works("qos", 'q', Value, "kept and shown; a pool's --preemptible-qos makes the job preemptible"),
+    works(
+        "qos",
+        'q',
+        Value,
+        "kept and shown; a pool's --preemptible-qos makes the job preemptible",
+    ),
     works("quiet", 'Q', Nothing, "prints nothing"),
     refused("reboot", ' ', Nothing, "`lote node reboot` does it"),
     works("requeue", ' ', Nothing, "a job that loses its host starts again; the default"),

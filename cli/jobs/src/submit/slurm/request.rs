@@ -117,7 +117,8 @@ impl JobRequest {
         })
     }
 
-    /// Sizes the job for `nodes` machines. The resources in `given` take precedence over the directives.
+    /// Sizes the job for `nodes` machines. The resources in `given` take precedence over the
+    /// directives.
     pub fn size_on(&self, nodes: u32, given: ResourceOptions) -> anyhow::Result<JobSize> {
         let order = Order {
             nodes,
@@ -138,8 +139,13 @@ impl ArrayRequest {
         let (numbers, limit) = value.split_once('%').unwrap_or((&value, ""));
 
         Ok(ArrayRequest {
-            numbers: Numbers::of_overlapping(numbers).map_err(|why| anyhow!("{}: {why}", directive.at()))?,
-            max_parallel: if ["", "0"].contains(&limit) { None } else { Some(directive.parse(limit)?) },
+            numbers: Numbers::of_overlapping(numbers)
+                .map_err(|why| anyhow!("{}: {why}", directive.at()))?,
+            max_parallel: if ["", "0"].contains(&limit) {
+                None
+            } else {
+                Some(directive.parse(limit)?)
+            },
         })
     }
 
@@ -173,31 +179,38 @@ fn start_conditions(
     now: Timestamp,
 ) -> anyhow::Result<StartConditions> {
     let begin = directives.value("begin").map(|text| {
-        moments::read_coming(text, now.0).with_context(|| format!("Invalid --begin specification: {text}"))
+        moments::read_coming(text, now.0)
+            .with_context(|| format!("Invalid --begin specification: {text}"))
     });
     let not_before = begin.transpose()?.map(Timestamp).filter(|at| *at > now);
 
     let (after, after_any) = match directives.last("dependency") {
-        Some(directive) => dependency::parse(&directive.value, naming).with_context(|| directive.at())?,
+        Some(directive) => {
+            dependency::parse(&directive.value, naming).with_context(|| directive.at())?
+        }
         None => (Vec::new(), false),
     };
     let if_never = match directives.value("kill-on-invalid-dep").map(str::to_lowercase).as_deref() {
         None | Some("yes") => IfNever::Skip,
         Some("no") => IfNever::Wait,
-        Some(other) => bail!("Invalid --kill-on-invalid-dep specification: {other}; write yes or no"),
+        Some(other) => {
+            bail!("Invalid --kill-on-invalid-dep specification: {other}; write yes or no")
+        }
     };
 
     let hold = Hold::of_job(directives.has("hold"));
     Ok(StartConditions { hold, not_before, after, after_any, if_never, cluster_hold: None })
 }
 
-/// The resource limits that `--propagate` names, with their values. As in Slurm, the default is all of them.
+/// The resource limits that `--propagate` names, with their values. As in Slurm, the default is all
+/// of them.
 fn propagated_limits(list: &str) -> anyhow::Result<Vec<(Limit, Option<u64>)>> {
     let own = |limit: Limit| (limit, rustix::process::getrlimit(limit.resource()).current);
     // A login shell may lock only a few MiB, which is too little for InfiniBand.
     let unnamed = |limit| if limit == Limit::Memlock { (limit, None) } else { own(limit) };
     let named = |name: &str| {
-        let found = Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
+        let found =
+            Limit::ALL.iter().find(|(_, known)| *known == name.trim_start_matches("RLIMIT_"));
         found.map(|(limit, _)| own(*limit)).with_context(|| {
             let known = Limit::ALL.map(|(_, name)| name).join(", ");
             format!("--propagate: `{name}` is no limit; write ALL, NONE, or some of {known}")

@@ -1,4 +1,5 @@
-//! Turns the options for tasks, cores, memory and GPUs into the resources that a job needs on each of its machines.
+//! Turns the options for tasks, cores, memory and GPUs into the resources that a job needs on each
+//! of its machines.
 
 use super::{Directive, Directives};
 use crate::submit::resources::{Gpus, Memory, ResourceOptions};
@@ -63,7 +64,8 @@ impl SizeRequest {
             Some(size) if size.trim_end_matches(char::is_alphabetic) == "0" => Ok(None),
             _ => directives.parsed(option),
         };
-        let licenses = directives.list("licenses").map(|name| name.trim_end_matches(":1").to_owned());
+        let licenses =
+            directives.list("licenses").map(|name| name.trim_end_matches(":1").to_owned());
 
         let mut request = SizeRequest {
             nodes: directives
@@ -95,7 +97,10 @@ impl SizeRequest {
         for (option, gpus_for) in GPU_OPTIONS {
             let Some(directive) = directives.last(option) else { continue };
             let value = if option == "gres" {
-                directive.value.strip_prefix("gpu").filter(|rest| rest.is_empty() || rest.starts_with(':'))
+                directive
+                    .value
+                    .strip_prefix("gpu")
+                    .filter(|rest| rest.is_empty() || rest.starts_with(':'))
             } else {
                 Some(directive.value.as_str())
             };
@@ -111,7 +116,8 @@ impl SizeRequest {
         }
     }
 
-    /// The numbers of machines that the job may have. Without `--nodes`, it gets the hosts that it names, and at most one per task.
+    /// The numbers of machines that the job may have. Without `--nodes`, it gets the hosts that it
+    /// names, and at most one per task.
     pub fn node_counts(&self, named_hosts: u32) -> anyhow::Result<RangeInclusive<u32>> {
         let tasks = self.tasks.filter(|tasks| *tasks > 0);
         let per_node = self.tasks_per_node.filter(|tasks| *tasks > 0);
@@ -131,7 +137,8 @@ impl SizeRequest {
         }
     }
 
-    /// The job's tasks as ranks that can be divided freely; `None` if an option fixes what each machine gets.
+    /// The job's tasks as ranks that can be divided freely; `None` if an option fixes what each
+    /// machine gets.
     pub fn ranks(&self) -> Option<Ranks> {
         let is_fixed = self.nodes.is_some()
             || self.tasks_per_node.is_some()
@@ -147,8 +154,8 @@ impl SizeRequest {
         (!is_fixed).then_some(ranks)
     }
 
-    /// Sizes the job for `order.nodes` machines, on each of which it requests the sum for its tasks there. What `resources` already has
-    /// takes precedence.
+    /// Sizes the job for `order.nodes` machines, on each of which it requests the sum for its tasks
+    /// there. What `resources` already has takes precedence.
     pub(super) fn resolve(
         &self,
         mut order: Order,
@@ -160,7 +167,8 @@ impl SizeRequest {
         let tasks_with_cores = if self.overcommits { 1 } else { tasks_per_node };
         let cores_per_task = self.cores_per_task.or(order.ntasks.and(Some(1)));
         let for_tasks = cores_per_task.map(|cores| cores.saturating_mul(tasks_with_cores));
-        let for_gpus = self.cores_per_gpu.zip(order.gpus).map(|(cores, gpus)| cores.saturating_mul(gpus));
+        let for_gpus =
+            self.cores_per_gpu.zip(order.gpus).map(|(cores, gpus)| cores.saturating_mul(gpus));
         let used_cores = resources.cores.or(for_tasks.max(for_gpus).filter(|cores| *cores > 0));
         resources.cores = used_cores.max(self.cores_min.filter(|cores| *cores > 0));
 
@@ -185,7 +193,8 @@ impl SizeRequest {
         Ok(JobSize { resources, order })
     }
 
-    /// Sets the numbers of tasks and of GPUs, either of which may follow from the other. Returns the number of tasks on each machine.
+    /// Sets the numbers of tasks and of GPUs, either of which may follow from the other. Returns
+    /// the number of tasks on each machine.
     fn count_tasks_and_gpus(
         &self,
         order: &mut Order,
@@ -220,7 +229,9 @@ impl SizeRequest {
                 resources.gpus = Some(Gpus { count: per_node.div_ceil(per_gpu), of_type: None })
             }
             (Some(gpus), Some(_)) if gpus == per_node.div_ceil(per_gpu) => {}
-            _ => bail!("`--ntasks-per-gpu={per_gpu}` needs either a number of GPUs or a number of tasks"),
+            _ => bail!(
+                "`--ntasks-per-gpu={per_gpu}` needs either a number of GPUs or a number of tasks"
+            ),
         }
         Ok(per_node)
     }
@@ -238,7 +249,8 @@ pub fn node_range(text: &str) -> Result<(u32, u32), String> {
     Ok((least, count(most)?.max(least)))
 }
 
-/// Parses the GPU type and count from `2`, `a100:2`, `:2` or `:a100:2(S:0)`. The count defaults to 1.
+/// Parses the GPU type and count from `2`, `a100:2`, `:2` or `:a100:2(S:0)`. The count defaults
+/// to 1.
 pub fn gpus(text: &str) -> Option<(&str, u32)> {
     let text = text.split('(').next()?.trim_start_matches(':');
     if text.contains(',') {

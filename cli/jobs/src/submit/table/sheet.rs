@@ -1,6 +1,7 @@
 //! Reads the text of `--table`: finds its separator and its header. Pure.
 //!
-//! The best evidence is a row with the names that the command uses. Without it, the shape of the rows decides, or the user is asked.
+//! The best evidence is a row with the names that the command uses. Without it, the shape of the
+//! rows decides, or the user is asked.
 
 use super::{
     Header, Row, SAMPLE, check_values, count_titles, split, split_with_sentinel, starts_with_names,
@@ -11,7 +12,8 @@ use anyhow::{bail, ensure};
 
 /// No text has this separator, so it yields one column.
 const ONE_COLUMN: &str = "\0";
-/// Of the separators that fit equally well, the last wins. Commas are the likeliest to be part of a value.
+/// Of the separators that fit equally well, the last wins. Commas are the likeliest to be part of a
+/// value.
 const CANDIDATES: [&str; 5] = [ONE_COLUMN, "|", ",", ";", "\t"];
 
 #[derive(Debug)]
@@ -24,7 +26,8 @@ pub struct Sheet {
 }
 
 impl Sheet {
-    /// `separator` and `header` are the user's choices, if any. `templates` are the texts that may name columns.
+    /// `separator` and `header` are the user's choices, if any. `templates` are the texts that may
+    /// name columns.
     pub fn read(
         text: &str,
         separator: Option<&str>,
@@ -57,7 +60,8 @@ impl Sheet {
         let first = header.as_ref().filter(|row| row.cells.len() > 1).unwrap_or(&rows[0]);
         if let Some(row) = rows.iter().find(|row| row.filled() > first.cells.len()) {
             bail!(
-                "{} has {} columns, but line {} has {}; quote a cell that contains {separator:?}, or give --colsep",
+                "{} has {} columns, but line {} has {}; quote a cell that contains {separator:?}, \
+                 or give --colsep",
                 row.shown(),
                 row.filled(),
                 first.line,
@@ -78,20 +82,24 @@ impl Sheet {
                     )
                 };
                 let empty = rows.iter().find(|row| row.cells[column].is_empty());
-                warnings.extend(empty.map(|row| format!("{} has no value for `{placeholder}`", row.shown())));
+                warnings.extend(
+                    empty.map(|row| format!("{} has no value for `{placeholder}`", row.shown())),
+                );
             }
         }
 
         let repeated = rows.iter().find(|row| names.starts_with(&row.cells));
-        warnings
-            .extend(repeated.map(|row| format!("{} repeats the header, but runs as a task", row.shown())));
+        warnings.extend(
+            repeated.map(|row| format!("{} repeats the header, but runs as a task", row.shown())),
+        );
         warnings.extend(check_values(&rows));
         warnings.dedup();
         Ok(Sheet { names, rows: rows.into_iter().map(|row| row.cells).collect(), warnings })
     }
 }
 
-/// Splits off Excel's first line `sep=;`. Its line end stays, so that the other lines keep their numbers.
+/// Splits off Excel's first line `sep=;`. Its line end stays, so that the other lines keep their
+/// numbers.
 fn take_declared_separator(text: &str) -> (Option<&str>, &str) {
     match text.strip_prefix("sep=").and_then(|rest| rest.split_at_checked(1)) {
         Some((separator, rest)) if rest.starts_with('\n') => (Some(separator), rest),
@@ -104,16 +112,21 @@ fn find_separator(text: &str, templates: &[&str]) -> &'static str {
     let fit = |separator: &&str| {
         let mut rows = split_with_sentinel(&sample, separator).unwrap_or_default();
         rows.retain(|row| row.filled() > 0);
-        let as_wide_as = |one: &Row| rows.iter().filter(|row| row.cells.len() == one.cells.len()).count();
+        let as_wide_as =
+            |one: &Row| rows.iter().filter(|row| row.cells.len() == one.cells.len()).count();
 
         match find_named_row(&rows, templates) {
             Some(at) => (count_names(&rows[at], templates), as_wide_as(&rows[at])),
-            None => (0, rows.iter().filter(|row| row.cells.len() > 1).map(as_wide_as).max().unwrap_or(0)),
+            None => (
+                0,
+                rows.iter().filter(|row| row.cells.len() > 1).map(as_wide_as).max().unwrap_or(0),
+            ),
         }
     };
 
-    let present =
-        CANDIDATES.into_iter().filter(|separator| *separator == ONE_COLUMN || sample.contains(separator));
+    let present = CANDIDATES
+        .into_iter()
+        .filter(|separator| *separator == ONE_COLUMN || sample.contains(separator));
     present.max_by_key(fit).unwrap_or(ONE_COLUMN)
 }
 
@@ -127,7 +140,8 @@ fn find_named_row(rows: &[Row], templates: &[&str]) -> Option<usize> {
     counts.filter(|(_, count)| *count > 0).rev().max_by_key(|(_, count)| *count).map(|(at, _)| at)
 }
 
-/// The number of rows above the data. A guess adds a warning, because a wrong one would lose or add a task.
+/// The number of rows above the data. A guess adds a warning, because a wrong one would lose or add
+/// a task.
 fn count_header_rows(
     rows: &[Row],
     header: Option<Header>,
@@ -141,7 +155,10 @@ fn count_header_rows(
     }
     if let Some(at) = find_named_row(rows, templates) {
         if at > 0 {
-            warnings.push(format!("{} is the header; the lines above it are skipped", rows[at].shown()));
+            warnings.push(format!(
+                "{} is the header; the lines above it are skipped",
+                rows[at].shown()
+            ));
         }
         return Ok(at + 1);
     }
@@ -161,7 +178,8 @@ fn count_header_rows(
     let has_number = first.cells.iter().any(|cell| cell.parse::<f64>().is_ok());
     ensure!(
         has_number && titles == 0,
-        "{} has no name that the command uses; give --header={titles} if it is data, or --header={} if it is the header",
+        "{} has no name that the command uses; give --header={titles} if it is data, or \
+         --header={} if it is the header",
         first.shown(),
         titles + 1
     );

@@ -45,8 +45,14 @@ impl Rig {
     fn welcome(&mut self, session: u64, plan: &Reconciliation) -> Vec<Effect> {
         let nodes = plan.nodes.clone();
         let attempts = plan.attempts();
-        let welcomed =
-            WelcomedHost { host: self.host, session, boot: BootId(1), lease_ms: LEASE_MS, nodes, attempts };
+        let welcomed = WelcomedHost {
+            host: self.host,
+            session,
+            boot: BootId(1),
+            lease_ms: LEASE_MS,
+            nodes,
+            attempts,
+        };
         self.hosts.on_welcomed(self.now(), &self.w.cluster, welcomed)
     }
 
@@ -151,7 +157,11 @@ fn another_machine_with_the_identity_of_one_that_is_here_is_told_from_it_by_its_
     let mut rig = Rig::new();
     let plan = rig.compare(&[]);
     rig.welcome(7, &plan);
-    assert_eq!(rig.hosts.on_hello(rig.now(), rig.host, 8, BootId(1)), None, "its worker was started anew");
+    assert_eq!(
+        rig.hosts.on_hello(rig.now(), rig.host, 8, BootId(1)),
+        None,
+        "its worker was started anew"
+    );
     assert_eq!(rig.hosts.on_hello(rig.now(), rig.host, 9, BootId(2)), Some(7));
 }
 
@@ -182,7 +192,9 @@ fn a_host_hears_of_many_deleted_tasks_in_few_messages() {
         rig.w.ok(Action::Continue { cursor });
     }
     let cleaned = rig.hear().into_iter().filter_map(|effect| match effect {
-        Effect::Say { message: LeaderMessage::Clean { directories, .. }, .. } => Some(directories.len()),
+        Effect::Say { message: LeaderMessage::Clean { directories, .. }, .. } => {
+            Some(directories.len())
+        }
         _ => None,
     });
     assert_eq!(cleaned.collect::<Vec<_>>(), [256, 44]);

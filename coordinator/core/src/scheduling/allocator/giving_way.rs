@@ -1,8 +1,12 @@
-//! Decides which low-priority nodes are preempted for dedicated ones, and to which hosts they return (`pools-and-nodes.md` §10).
+//! Decides which low-priority nodes are preempted for dedicated ones, and to which hosts they
+//! return (`pools-and-nodes.md` §10).
 //!
-//! Capacity that dedicated nodes wait for is reserved for them. Returning nodes and new low-priority nodes get the rest.
+//! Capacity that dedicated nodes wait for is reserved for them. Returning nodes and new
+//! low-priority nodes get the rest.
 
-use super::{Allocation, Allocator, DECISIONS_MAX, FreeCapacity, LeaveOrder, leaves_before, target};
+use super::{
+    Allocation, Allocator, DECISIONS_MAX, FreeCapacity, LeaveOrder, leaves_before, target,
+};
 use crate::scheduling::catalogue::Size;
 use crate::state::{Cluster, PoolRecord};
 use lote_types::model::{AllocationState, HostKey, NodeKey, NodeState, PoolKey, Timestamp};
@@ -21,7 +25,8 @@ struct Candidate {
     size: Size,
 }
 
-/// Whether any node might be waiting for a host. A cheap check by node counts, so it can give false positives.
+/// Whether any node might be waiting for a host. A cheap check by node counts, so it can give false
+/// positives.
 pub(super) fn may_anyone_wait(cluster: &Cluster) -> bool {
     cluster.all_pools().any(|pool| {
         let counts = cluster.node_counts(pool.key);
@@ -30,7 +35,8 @@ pub(super) fn may_anyone_wait(cluster: &Cluster) -> bool {
     })
 }
 
-/// Picks candidates in order until `size` fits, then drops the unneeded ones. `None` if all of them together free too little.
+/// Picks candidates in order until `size` fits, then drops the unneeded ones. `None` if all of them
+/// together free too little.
 fn enough(candidates: &[Candidate], mut room: FreeCapacity, size: Size) -> Option<Vec<Candidate>> {
     let mut chosen = Vec::new();
     for candidate in candidates {
@@ -57,8 +63,8 @@ fn enough(candidates: &[Candidate], mut room: FreeCapacity, size: Size) -> Optio
 }
 
 impl Allocator {
-    /// Preempts low-priority nodes for the dedicated nodes of `pools` that do not fit. Removes the capacity reserved
-    /// for these dedicated nodes from `free`.
+    /// Preempts low-priority nodes for the dedicated nodes of `pools` that do not fit. Removes the
+    /// capacity reserved for these dedicated nodes from `free`.
     pub(super) fn make_room(
         &mut self,
         now: Timestamp,
@@ -68,11 +74,12 @@ impl Allocator {
         out: &mut Vec<Allocation>,
     ) {
         let growing = pools.iter().filter(|pool| pool.allocation == AllocationState::Resizing);
-        let missing = growing.filter(|pool| self.obstacle(now, cluster, pool).is_none()).map(|pool| {
-            let (staying, granting) = self.have(cluster, pool.key, true);
-            let missing = target(pool, true).saturating_sub(staying.saturating_add(granting));
-            (self.size_of(cluster, pool), missing)
-        });
+        let missing =
+            growing.filter(|pool| self.obstacle(now, cluster, pool).is_none()).map(|pool| {
+                let (staying, granting) = self.have(cluster, pool.key, true);
+                let missing = target(pool, true).saturating_sub(staying.saturating_add(granting));
+                (self.size_of(cluster, pool), missing)
+            });
         let missing: Vec<(Size, u32)> = missing.filter(|(_, missing)| *missing > 0).collect();
         if missing.is_empty() {
             return;
@@ -83,7 +90,8 @@ impl Allocator {
         let mut later = free.clone();
         let mut candidates: BTreeMap<HostKey, Vec<Candidate>> = BTreeMap::new();
         for node in cluster.all_nodes() {
-            let (Some(room), Some(size)) = (later.get_mut(&node.host), sizes.get(&node.pool)) else {
+            let (Some(room), Some(size)) = (later.get_mut(&node.host), sizes.get(&node.pool))
+            else {
                 continue;
             };
             if cluster.frees_its_host(node.key) || self.revoking.contains(&node.key) {
@@ -107,11 +115,15 @@ impl Allocator {
                 let of_host = |(host, nodes): (&HostKey, &Vec<Candidate>)| {
                     Some((*host, enough(nodes, *later.get(host)?, size)?))
                 };
-                // Prefer the host with the fewest preemptions; on a tie, prefer idle nodes to busy ones.
+                // Prefer the host with the fewest preemptions; on a tie, prefer idle nodes to busy
+                // ones.
                 let cost = |go: &[Candidate]| (go.len(), go.iter().map(|one| one.order).max());
-                let cheapest =
-                    candidates.iter().filter_map(of_host).min_by_key(|(host, go)| (cost(go), *host));
-                let Some((host, go)) = cheapest.filter(|(_, go)| out.len() + go.len() <= DECISIONS_MAX)
+                let cheapest = candidates
+                    .iter()
+                    .filter_map(of_host)
+                    .min_by_key(|(host, go)| (cost(go), *host));
+                let Some((host, go)) =
+                    cheapest.filter(|(_, go)| out.len() + go.len() <= DECISIONS_MAX)
                 else {
                     break;
                 };
@@ -137,8 +149,14 @@ impl Allocator {
         }
     }
 
-    /// Assigns hosts with free capacity to nodes that wait for a host: dedicated nodes first, then by longest wait.
-    pub(super) fn bring_back(&mut self, cluster: &Cluster, free: &mut FreeByHost, out: &mut Vec<Allocation>) {
+    /// Assigns hosts with free capacity to nodes that wait for a host: dedicated nodes first, then
+    /// by longest wait.
+    pub(super) fn bring_back(
+        &mut self,
+        cluster: &Cluster,
+        free: &mut FreeByHost,
+        out: &mut Vec<Allocation>,
+    ) {
         let mut waiting: Vec<_> = cluster
             .all_nodes()
             .filter(|node| cluster.waits_for_host(node.key) && !self.revoking.contains(&node.key))
@@ -148,7 +166,9 @@ impl Allocator {
             let Some(pool) = cluster.pool(node.pool) else { continue };
             let size = self.size_of(cluster, pool);
             let fitting = free.iter_mut().filter(|(_, free)| free.fits(size));
-            let Some((host, room)) = fitting.min_by_key(|(host, free)| (Reverse(free.cores), **host)) else {
+            let Some((host, room)) =
+                fitting.min_by_key(|(host, free)| (Reverse(free.cores), **host))
+            else {
                 continue;
             };
             if out.len() >= DECISIONS_MAX {

@@ -1,5 +1,5 @@
-//! Pools with one node per machine (`pools-and-nodes.md` §13). Their nodes use no host capacity, and are placed on the machines where the
-//! pool has no node yet.
+//! Pools with one node per machine (`pools-and-nodes.md` §13). Their nodes use no host capacity,
+//! and are placed on the machines where the pool has no node yet.
 
 use super::{Allocation, Allocator, DECISIONS_MAX, node_name};
 use crate::scheduling::catalogue::{Catalogue, Size};
@@ -22,7 +22,11 @@ pub fn cores_of(cluster: &Cluster, node: &NodeRecord, catalogue: &Catalogue) -> 
 impl Allocator {
     /// Returns the host capacity that each node of the pool uses.
     pub(super) fn size_of(&self, cluster: &Cluster, pool: &PoolRecord) -> Size {
-        if cluster.is_of_machines(pool.key) { NOTHING } else { self.catalogue.size(&pool.spec.vm_size) }
+        if cluster.is_of_machines(pool.key) {
+            NOTHING
+        } else {
+            self.catalogue.size(&pool.spec.vm_size)
+        }
     }
 
     /// Resizes one-node-per-machine pools after machines joined or left.
@@ -43,7 +47,8 @@ impl Allocator {
         missing: u32,
         out: &mut Vec<Allocation>,
     ) {
-        let mut taken: BTreeSet<HostKey> = cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
+        let mut taken: BTreeSet<HostKey> =
+            cluster.nodes_of(pool.key, None).map(|node| node.host).collect();
         let of_pool = (pool.key, HostKey(0), false)..=(pool.key, HostKey(u32::MAX), true);
         taken.extend(self.granting.range(of_pool).map(|((_, host, _), _)| *host));
         let hosts = cluster.hosts_for(pool.key);

@@ -1,11 +1,15 @@
-//! Lets a pool without nodes start its first node on a machine that is filled by another account's idle nodes (`pools-and-nodes.md` §18).
+//! Lets a pool without nodes start its first node on a machine that is filled by another account's
+//! idle nodes (`pools-and-nodes.md` §18).
 //!
-//! The idle nodes stay in place, with their tasks' files. If both accounts have tasks to run, they share the machine.
+//! The idle nodes stay in place, with their tasks' files. If both accounts have tasks to run, they
+//! share the machine.
 
 use super::{Allocation, Allocator, DECISIONS_MAX, node_name, target};
 use crate::scheduling::catalogue::Size;
 use crate::state::{Cluster, HostState, NodeRecord, PoolRecord};
-use lote_types::model::{AccountId, AllocationState, HostKey, MetadataItem, NodeState, PoolState, Timestamp};
+use lote_types::model::{
+    AccountId, AllocationState, HostKey, MetadataItem, NodeState, PoolState, Timestamp,
+};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -18,7 +22,8 @@ fn has_none(cluster: &Cluster, pool: &PoolRecord) -> bool {
         && cluster.nodes_of(pool.key, None).next().is_none()
 }
 
-/// Whether any pool waits for its first node, so that the leader must check for idle nodes of other accounts.
+/// Whether any pool waits for its first node, so that the leader must check for idle nodes of other
+/// accounts.
 pub fn is_any_without_nodes(cluster: &Cluster) -> bool {
     cluster.all_pools().any(|pool| has_none(cluster, pool))
 }
@@ -44,7 +49,8 @@ impl CapacityBalance {
 }
 
 impl Allocator {
-    /// Returns each host's capacity available to `account`. Other accounts' idle nodes count as free if their pool sets `lote-gives-way`.
+    /// Returns each host's capacity available to `account`. Other accounts' idle nodes count as
+    /// free if their pool sets `lote-gives-way`.
     fn unused(&self, cluster: &Cluster, account: AccountId) -> BTreeMap<HostKey, CapacityBalance> {
         let takes_nodes = cluster.hosts().filter(|host| host.state == HostState::Joined);
         let takes_nodes = takes_nodes.filter(|host| !cluster.is_draining(host.key));
@@ -58,7 +64,8 @@ impl Allocator {
             node.state == NodeState::Idle && pool.account != account && gives_way(pool)
         };
         for node in cluster.all_nodes().filter(|node| !cluster.has_no_host(node.key)) {
-            let (Some(unused), Some(pool)) = (unused.get_mut(&node.host), cluster.pool(node.pool)) else {
+            let (Some(unused), Some(pool)) = (unused.get_mut(&node.host), cluster.pool(node.pool))
+            else {
                 continue;
             };
             if !is_idle(node, pool) {
@@ -73,7 +80,8 @@ impl Allocator {
         unused
     }
 
-    /// Grants a first node to pools that found no free capacity, on a host where another account's capacity is idle.
+    /// Grants a first node to pools that found no free capacity, on a host where another account's
+    /// capacity is idle.
     pub(super) fn share(
         &mut self,
         now: Timestamp,
@@ -82,14 +90,16 @@ impl Allocator {
         out: &mut Vec<Allocation>,
     ) {
         for pool in pools.iter().filter(|pool| has_none(cluster, pool)) {
-            let is_waiting = self.granting_to(pool.key) == 0 && self.obstacle(now, cluster, pool).is_none();
+            let is_waiting =
+                self.granting_to(pool.key) == 0 && self.obstacle(now, cluster, pool).is_none();
             if !is_waiting || out.len() >= DECISIONS_MAX {
                 continue;
             }
             let size = self.size_of(cluster, pool);
             let unused = self.unused(cluster, pool.account);
             let fitting = unused.into_iter().filter(|(_, unused)| unused.fits(size));
-            let Some((host, _)) = fitting.min_by_key(|(host, unused)| (Reverse(*unused), *host)) else {
+            let Some((host, _)) = fitting.min_by_key(|(host, unused)| (Reverse(*unused), *host))
+            else {
                 continue;
             };
             *self.granting.entry((pool.key, host, true)).or_default() += 1;

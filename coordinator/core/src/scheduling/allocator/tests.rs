@@ -146,7 +146,11 @@ fn nodes_of_a_host_that_is_gone_for_good_are_replaced_where_there_is_room() {
     rig.w.ok(Action::HostLost { host: gone });
     rig.w.pass_ms(3_600_000);
     rig.settle();
-    assert_eq!(rig.w.cluster.nodes_on_host(gone).count(), 2, "nobody else has room: they stay, and count");
+    assert_eq!(
+        rig.w.cluster.nodes_on_host(gone).count(),
+        2,
+        "nobody else has room: they stay, and count"
+    );
     let other = rig.w.host("other", 1);
     rig.settle();
     let on = |rig: &Rig, host| rig.w.cluster.nodes_on_host(host).count();
@@ -208,9 +212,12 @@ fn the_node_of_a_manager_leaves_last() {
     rig.settle();
     let nodes = rig.w.nodes("p");
     let spec = Box::new(job_spec("j", "p"));
-    rig.w.ok(Action::JobAdd { spec: Box::new(JobSpec { manager: Some(Box::new(manager())), ..*spec }) });
+    rig.w.ok(Action::JobAdd {
+        spec: Box::new(JobSpec { manager: Some(Box::new(manager())), ..*spec }),
+    });
     let manager = rig.w.task_named("j", "manager").key;
-    // The manager's node is the younger one and runs fewer tasks, so it would otherwise leave first.
+    // The manager's node is the younger one and runs fewer tasks, so it would otherwise leave
+    // first.
     rig.w.run(nodes[1], manager);
     for task in rig.w.tasks("j", 2) {
         rig.w.run(nodes[0], task);
@@ -306,7 +313,8 @@ fn a_node_is_revoked_once() {
     assert_eq!(rig.plan(), first[1..], "it was lost on the way");
 }
 
-/// Creates a four-core host on which four low-priority nodes of `p` run one task each. The first node is the last to be preempted.
+/// Creates a four-core host on which four low-priority nodes of `p` run one task each. The first
+/// node is the last to be preempted.
 fn taken_by_low_priority() -> (Rig, HostKey, Vec<TaskKey>) {
     let mut rig = Rig::new(0, |spec| spec.target_low_priority = 4);
     let host = rig.w.host("a", 4);
@@ -333,7 +341,8 @@ fn spec_n10_a_low_priority_node_gives_way_and_comes_back() {
     add_dedicated(&mut rig, "d", 1, "standard_a1_v2");
     let dedicated = rig.w.nodes("d");
     assert_eq!((dedicated.len(), rig.w.node(dedicated[0]).state), (1, NodeState::Idle));
-    // The preempted node still counts for its pool. Its task is active again, with no requeue or retry counted.
+    // The preempted node still counts for its pool. Its task is active again, with no requeue or
+    // retry counted.
     let counts = rig.w.cluster.node_counts(rig.pool().key);
     assert_eq!((counts.total(false), counts.of(false, NodeState::Preempted)), (4, 1));
     assert_eq!(rig.pool().allocation, AllocationState::Steady);
@@ -371,8 +380,9 @@ fn as_few_nodes_as_make_room_give_way_and_idle_ones_first() {
     // This size needs two cores and 4 GiB.
     add_dedicated(&mut rig, "d", 1, "standard_a2_v2");
     assert_eq!(rig.w.nodes("d").len(), 1);
-    let running =
-        |rig: &Rig| tasks.iter().filter(|task| rig.w.record(**task).state() == TaskState::Running).count();
+    let running = |rig: &Rig| {
+        tasks.iter().filter(|task| rig.w.record(**task).state() == TaskState::Running).count()
+    };
     assert_eq!(running(&rig), 2, "one was idle");
     assert!(rig.w.cluster.node(idle).is_none());
     // A node that fits on no host causes no preemption.
@@ -391,7 +401,8 @@ fn as_few_nodes_as_make_room_give_way_and_idle_ones_first() {
 fn a_node_that_gave_way_has_nothing_to_do_with_its_old_host() {
     let (mut rig, old, _) = taken_by_low_priority();
     add_dedicated(&mut rig, "d", 1, "standard_a1_v2");
-    let find = |rig: &Rig| rig.w.nodes("p").into_iter().find(|node| rig.w.cluster.waits_for_host(*node));
+    let find =
+        |rig: &Rig| rig.w.nodes("p").into_iter().find(|node| rig.w.cluster.waits_for_host(*node));
     let gone = find(&rig).unwrap();
     let peer = rig.w.cluster.host(old).unwrap().peer.clone();
     rig.w.ok(Action::HostDrain { peer, forced: false });
@@ -456,7 +467,10 @@ fn a_deallocated_node_gives_its_room_to_others_and_keeps_its_place() {
     let node = rig.w.nodes("p")[0];
     let name = rig.w.node(node).id.clone();
     rig.w.run(node, task);
-    assert_eq!(code(rig.w.change_node(node, NodeChange::Start)), RefusalCode::OperationNotValidOnNode);
+    assert_eq!(
+        code(rig.w.change_node(node, NodeChange::Start)),
+        RefusalCode::OperationNotValidOnNode
+    );
     // The stronger of two requests wins: deallocate beats reboot.
     rig.w.change_node(node, NodeChange::Deallocate(DeallocationOption::TaskCompletion)).unwrap();
     rig.w.change_node(node, NodeChange::Reboot(DeallocationOption::TaskCompletion)).unwrap();
@@ -471,7 +485,8 @@ fn a_deallocated_node_gives_its_room_to_others_and_keeps_its_place() {
     assert_eq!(rig.w.cluster.nodes_on_host(host).count(), 1);
     assert_eq!(rig.w.reload().digest(), rig.w.cluster.digest());
 
-    // Another pool takes the freed capacity, so the restarted node has to wait until a new host joins.
+    // Another pool takes the freed capacity, so the restarted node has to wait until a new host
+    // joins.
     add_dedicated(&mut rig, "d", 1, "standard_a1_v2");
     assert_eq!(rig.w.nodes("d").len(), 1);
     rig.w.change_node(gone, NodeChange::Start).unwrap();
@@ -499,7 +514,11 @@ fn a_pool_without_nodes_says_who_has_the_room() {
     assert_eq!(why(&rig, "p"), "", "it has them");
     rig.w.ok(Action::PoolAdd { spec: Box::new(pool_spec("q", 1, 1)) });
     rig.settle();
-    assert!(why(&rig, "q").starts_with("no worker has room for a node with 1 core(s)"), "{}", why(&rig, "q"));
+    assert!(
+        why(&rig, "q").starts_with("no worker has room for a node with 1 core(s)"),
+        "{}",
+        why(&rig, "q")
+    );
 }
 
 #[test]
@@ -511,7 +530,8 @@ fn a_pool_of_machines_follows_them_and_takes_no_room() {
     rig.w.ok(Action::PoolAdd { spec: Box::new(PoolSpec { follows_machines: true, ..*spec }) });
     rig.settle();
     let main = rig.w.pool_key("main");
-    let hosts = |rig: &Rig| rig.w.cluster.nodes_of(main, None).map(|node| node.host).collect::<Vec<_>>();
+    let hosts =
+        |rig: &Rig| rig.w.cluster.nodes_of(main, None).map(|node| node.host).collect::<Vec<_>>();
     assert_eq!((rig.current(true), hosts(&rig).len()), (4, 1), "the first pool fills the machine");
     let b = rig.w.host("b", 2);
     let c = rig.w.host("c", 2);
@@ -526,7 +546,10 @@ fn a_pool_of_machines_follows_them_and_takes_no_room() {
     assert_eq!(hosts(&rig).len(), 2, "it may come back");
     rig.w.pass_ms(GONE_AFTER_MS);
     rig.settle();
-    assert_eq!((hosts(&rig).len(), rig.w.cluster.pool(main).unwrap().spec.target_dedicated), (1, 1));
+    assert_eq!(
+        (hosts(&rig).len(), rig.w.cluster.pool(main).unwrap().spec.target_dedicated),
+        (1, 1)
+    );
 }
 
 #[test]
@@ -552,9 +575,12 @@ fn a_pool_without_nodes_shares_a_machine_that_another_account_does_not_use() {
         }
         rig.w.ok(Action::AccountAdd { name: "other".to_owned(), keys: vec![b"key".to_vec()] });
         let action = Action::PoolAdd { spec: Box::new(pool_spec("q", 2, 1)) };
-        rig.w.apply(Command { account: AccountId(2), key: IdempotencyKey(u128::MAX), action }).unwrap();
+        rig.w
+            .apply(Command { account: AccountId(2), key: IdempotencyKey(u128::MAX), action })
+            .unwrap();
         rig.settle();
-        let other = rig.w.cluster.all_pools().find(|pool| pool.account == AccountId(2)).unwrap().key;
+        let other =
+            rig.w.cluster.all_pools().find(|pool| pool.account == AccountId(2)).unwrap().key;
         assert_eq!(rig.w.cluster.nodes_of(other, None).count(), expected, "{is_allowed} {is_busy}");
         assert_eq!(rig.current(true), 2, "the other account keeps its nodes");
     }

@@ -1,18 +1,20 @@
-//! Node selection for tasks that only some nodes suit: job managers, which may need a node to themselves, and tasks of jobs that have a
-//! preparation task or choose their hosts.
+//! Node selection for tasks that only some nodes suit: job managers, which may need a node to
+//! themselves, and tasks of jobs that have a preparation task or choose their hosts.
 
 use super::{Dispatcher, PreferredNodes, SpareSlots};
 use crate::state::query::ReadyPool;
 use crate::state::{Cluster, Needs};
 use lote_types::model::{FillType, JobKey, NodeKey};
 
-/// Maximum number of nodes to sample when checking whether any node suits a task. A sample is enough: all nodes of a pool have one size.
+/// Maximum number of nodes to sample when checking whether any node suits a task. A sample is
+/// enough: all nodes of a pool have one size.
 const LOOKED_AT: usize = 64;
 
 impl Dispatcher {
-    /// Picks a node for a task: the node that it requests, else one where the job's preparation has run, else any other. In each group,
-    /// nodes that hold the task's input come first, then the pool's `FillType` setting decides. Tasks queue only on prepared nodes, and job
-    /// managers never queue.
+    /// Picks a node for a task: the node that it requests, else one where the job's preparation has
+    /// run, else any other. In each group, nodes that hold the task's input come first, then the
+    /// pool's `FillType` setting decides. Tasks queue only on prepared nodes, and job managers
+    /// never queue.
     pub(super) fn find_node_for(
         &self,
         cluster: &Cluster,
@@ -33,14 +35,16 @@ impl Dispatcher {
                 && needs.allows(kind, cluster.node_load(node))
                 && !view.is_barred(job, node)
         };
-        let in_order = || self.by_free.iter().filter_map(|(_, node)| Some((*node, self.rooms.get(node)?)));
+        let in_order =
+            || self.by_free.iter().filter_map(|(_, node)| Some((*node, self.rooms.get(node)?)));
         let is_free = |node: NodeKey, room: &SpareSlots| fits(node, room, false);
         let wished = PreferredNodes { near: &[], ..preferred }.first(&self.rooms, is_free);
         if wished.is_some() {
             return wished;
         }
-        let is_free_and_prepared =
-            |node: NodeKey, room: &SpareSlots| fits(node, room, false) && view.is_prepared(job, node);
+        let is_free_and_prepared = |node: NodeKey, room: &SpareSlots| {
+            fits(node, room, false) && view.is_prepared(job, node)
+        };
         let by_fill_type = |suits: &dyn Fn(NodeKey, &SpareSlots) -> bool| {
             let mut free = in_order().filter(|(node, room)| suits(*node, room));
             let best = match view.pool.spec.fill_type {
@@ -50,7 +54,10 @@ impl Dispatcher {
             best.map(|(node, _)| node)
         };
         let queued = || {
-            in_order().filter(|_| queues).find(|(node, room)| fits(*node, room, true)).map(|(node, _)| node)
+            in_order()
+                .filter(|_| queues)
+                .find(|(node, room)| fits(*node, room, true))
+                .map(|(node, _)| node)
         };
         preferred
             .first(&self.rooms, is_free_and_prepared)
@@ -70,7 +77,9 @@ impl Dispatcher {
     ) -> bool {
         self.asks.keys().take(LOOKED_AT).any(|node| {
             let carrier = cluster.carrier(*node).filter(|carrier| carrier.accepts);
-            carrier.is_some_and(|carrier| needs.slots <= carrier.record.slots && !view.is_barred(job, *node))
+            carrier.is_some_and(|carrier| {
+                needs.slots <= carrier.record.slots && !view.is_barred(job, *node)
+            })
         })
     }
 }
@@ -159,7 +168,8 @@ mod tests {
         assert_eq!(tasks.iter().filter(|task| rig.running(**task)).count(), 5);
         assert!(rig.dispatcher.wants_room(), "a reservation changes with time");
         assert_eq!(rig.plan(), []);
-        // A task whose memory request has grown reserves the large machine, and the others keep using the small one.
+        // A task whose memory request has grown reserves the large machine, and the others keep
+        // using the small one.
         let first = tasks[0];
         let second = tasks[1];
         for (task, used_mib) in [(first, 2_500), (second, 0)] {

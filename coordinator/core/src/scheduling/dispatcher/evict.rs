@@ -1,7 +1,9 @@
-//! Eviction for job managers that must restart and find no room (`jobs-and-tasks.md` §9). The manager may replace one running task of its
-//! own job or of a lower-priority job, whether or not that job allows preemption.
+//! Eviction for job managers that must restart and find no room (`jobs-and-tasks.md` §9). The
+//! manager may replace one running task of its own job or of a lower-priority job, whether or not
+//! that job allows preemption.
 //!
-//! As with `preempt`, the freed slots go to the task that is first in the queue then; within its job, that is the manager.
+//! As with `preempt`, the freed slots go to the task that is first in the queue then; within its
+//! job, that is the manager.
 
 use super::{Decision, Dispatcher};
 use crate::scheduling::footprint::Footprint;
@@ -35,15 +37,19 @@ impl Dispatcher {
             return;
         }
         let began = |task: TaskKey| cluster.task(task).is_some_and(|task| task.started.is_some());
-        let jobs =
-            view.shapes().filter(|(_, shape, _)| shape.offers_manager).flat_map(|(.., jobs)| jobs.in_order());
+        let jobs = view
+            .shapes()
+            .filter(|(_, shape, _)| shape.offers_manager)
+            .flat_map(|(.., jobs)| jobs.in_order());
         let managers = jobs.filter_map(|job| Some((job.job, view.manager(job.job)?)));
-        let managers: Vec<_> = managers.filter(|(_, (task, _))| began(*task)).take(MANAGERS_MAX).collect();
+        let managers: Vec<_> =
+            managers.filter(|(_, (task, _))| began(*task)).take(MANAGERS_MAX).collect();
         self.manager_waits = !managers.is_empty();
         self.next_eviction = Some(now.plus_ms(LOOK_MS));
         let mut taken = Vec::new();
         for (job, (manager, needs)) in managers {
-            let Some(place) = self.place_of_another(now, cluster, view, (job, manager, needs)) else {
+            let Some(place) = self.place_of_another(now, cluster, view, (job, manager, needs))
+            else {
                 continue;
             };
             if taken.contains(&place.node) {
@@ -57,8 +63,8 @@ impl Dispatcher {
         }
     }
 
-    /// Picks a running task whose eviction makes room for the job manager. Returns `None` if no task qualifies, or if room
-    /// is about to become free anyway.
+    /// Picks a running task whose eviction makes room for the job manager. Returns `None` if no
+    /// task qualifies, or if room is about to become free anyway.
     fn place_of_another(
         &self,
         now: Timestamp,
@@ -68,19 +74,25 @@ impl Dispatcher {
     ) -> Option<Eviction> {
         let mut clearings = Vec::new();
         for key in self.asks.keys().copied() {
-            let node = cluster.node(key).filter(|_| cluster.node_accepts(key) && !cluster.has_subtasks(key));
-            let Some(node) = node.filter(|node| node.dedicated || !needs.dedicated) else { continue };
+            let node = cluster
+                .node(key)
+                .filter(|_| cluster.node_accepts(key) && !cluster.has_subtasks(key));
+            let Some(node) = node.filter(|node| node.dedicated || !needs.dedicated) else {
+                continue;
+            };
             if view.is_barred(job, key) || needs.slots > node.slots {
                 continue;
             }
-            let stays = || cluster.attempts_on(key).filter(|held| held.ending.is_none() && held.slots > 0);
+            let stays =
+                || cluster.attempts_on(key).filter(|held| held.ending.is_none() && held.slots > 0);
             let running: Vec<_> = stays().filter(|held| held.started).collect();
             let taken: u32 = running.iter().map(|held| u32::from(held.slots)).sum();
             let needs = Footprint::of_slots(needs.slots(node.slots));
             let missing = (taken + needs.slots).saturating_sub(node.slots.into());
 
             // A manager may replace only one task.
-            let victims = running.iter().filter_map(|held| cluster.evictable(manager, held.attempt));
+            let victims =
+                running.iter().filter_map(|held| cluster.evictable(manager, held.attempt));
             let occupancy = Occupancy::of_slots(now, node.slots, taken, victims);
             let clearing = occupancy.clearing(needs, |victim| u32::from(victim.slots) >= missing);
             clearings.extend(clearing.map(|clearing| (key, clearing)));
@@ -88,8 +100,9 @@ impl Dispatcher {
 
         let (node, clearing) = clearings.into_iter().min_by_key(|(_, clearing)| clearing.harm())?;
         let victim = clearing.victims.first()?.attempt;
-        let queued =
-            cluster.attempts_on(node).filter(|held| !held.started && held.ending.is_none() && held.slots > 0);
+        let queued = cluster
+            .attempts_on(node)
+            .filter(|held| !held.started && held.ending.is_none() && held.slots > 0);
         Some(Eviction { node, victim, queued: queued.map(|held| held.attempt).collect() })
     }
 }
@@ -107,7 +120,10 @@ mod tests {
     fn managed(rig: &mut Rig) -> TaskKey {
         let manager = ManagerTask { max_retry_count: Some(1), run_exclusive: true, ..manager() };
         rig.w.ok(Action::JobAdd {
-            spec: Box::new(JobSpec { manager: Some(Box::new(manager)), ..job_spec("managed", "p") }),
+            spec: Box::new(JobSpec {
+                manager: Some(Box::new(manager)),
+                ..job_spec("managed", "p")
+            }),
         });
         rig.w.task_named("managed", "manager").key
     }
@@ -143,6 +159,9 @@ mod tests {
         rig.step();
         assert!(rig.running(manager) && rig.running(other));
         let record = rig.w.record(worker);
-        assert_eq!((record.state(), record.retry_count, record.requeue_count), (TaskState::Active, 0, 1));
+        assert_eq!(
+            (record.state(), record.retry_count, record.requeue_count),
+            (TaskState::Active, 0, 1)
+        );
     }
 }

@@ -1,13 +1,17 @@
-//! Schedules multi-node tasks (gangs), which need several empty nodes at the same time (`task-execution.md` §13).
+//! Schedules multi-node tasks (gangs), which need several empty nodes at the same time
+//! (`task-execution.md` §13).
 //!
-//! A multi-node task queues with its job's other tasks, and starts if enough nodes are empty when it is next. In a busy pool that may never
-//! happen. So the task that has waited longest, and at least [`GATHER_AFTER_MS`], *gathers* (reserves) nodes: the nodes that are closest to
-//! empty get no other tasks until all of them are empty. Three rules prevent starvation:
+//! A multi-node task queues with its job's other tasks, and starts if enough nodes are empty when
+//! it is next. In a busy pool that may never happen. So the task that has waited longest, and at
+//! least [`GATHER_AFTER_MS`], *gathers* (reserves) nodes: the nodes that are closest to empty get
+//! no other tasks until all of them are empty. Three rules prevent starvation:
 //!
 //! * Only one task gathers at a time, so two tasks never wait for each other's nodes.
-//! * The task gathers no more nodes than it needs, only if the pool has enough, and not while tasks of a higher priority wait.
-//! * After [`GATHER_MS`] the task releases the nodes for the same time, and next time gathers twice as long. So it eventually gets its
-//!   nodes however long tasks run, and other tasks have them half of the time.
+//! * The task gathers no more nodes than it needs, only if the pool has enough, and not while tasks
+//!   of a higher priority wait.
+//! * After [`GATHER_MS`] the task releases the nodes for the same time, and next time gathers twice
+//!   as long. So it eventually gets its nodes however long tasks run, and other tasks have them
+//!   half of the time.
 
 use super::{Decision, Dispatcher, RECALL_MAX, ReadyTaskCursor};
 use crate::state::Cluster;
@@ -17,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a multi-node task waits for empty nodes before it starts to reserve (gather) nodes.
 pub(super) const GATHER_AFTER_MS: u64 = 10_000;
-/// How long a multi-node task keeps nodes reserved on its first try; the time doubles with each further try.
+/// How long a multi-node task keeps nodes reserved on its first try; the time doubles with each
+/// further try.
 pub(super) const GATHER_MS: u64 = 60_000;
 const GATHER_MOST_MS: u64 = 64 * GATHER_MS;
 /// Maximum number of waiting multi-node tasks that are tracked.
@@ -53,7 +58,8 @@ impl Gangs {
         !self.waiting.is_empty()
     }
 
-    /// Whether the node is reserved for a multi-node task that is waiting or whose assignment is in flight.
+    /// Whether the node is reserved for a multi-node task that is waiting or whose assignment is in
+    /// flight.
     pub fn reserves(&self, node: NodeKey) -> bool {
         self.gathers(node) || self.flights.values().any(|nodes| nodes.contains(&node))
     }
@@ -83,7 +89,11 @@ impl Dispatcher {
     }
 
     /// Returns the job's next multi-node task, unless the single-node task `other` is older.
-    pub(super) fn next_gang(&self, walk: &mut ReadyTaskCursor, other: Option<TaskKey>) -> Option<TaskKey> {
+    pub(super) fn next_gang(
+        &self,
+        walk: &mut ReadyTaskCursor,
+        other: Option<TaskKey>,
+    ) -> Option<TaskKey> {
         if walk.left == 0 || walk.manager.is_some() {
             return None;
         }
@@ -107,14 +117,17 @@ impl Dispatcher {
         let mut nodes: Vec<NodeKey> = match cluster.open_subtask(task) {
             // Choose no nodes: the task's previous attempt has not ended on all nodes yet.
             Some(_) => Vec::new(),
-            None => {
-                cluster.gang_nodes(task, self.rooms.keys().copied().filter(is_free)).take(needs).collect()
-            }
+            None => cluster
+                .gang_nodes(task, self.rooms.keys().copied().filter(is_free))
+                .take(needs)
+                .collect(),
         };
         if nodes.len() < needs {
             return false;
         }
-        if let Some(at) = task_record.wish().and_then(|wish| nodes.iter().position(|node| *node == wish)) {
+        if let Some(at) =
+            task_record.wish().and_then(|wish| nodes.iter().position(|node| *node == wish))
+        {
             nodes.swap(0, at);
         }
         self.give_gang(task, nodes, Vec::new(), decisions);
@@ -140,12 +153,15 @@ impl Dispatcher {
             decisions.push(Decision::AssignGang { task, nodes });
         } else {
             self.gangs.ranks.insert(task, ranks.clone());
-            decisions.push(Decision::AssignParts { task, parts: nodes.into_iter().zip(ranks).collect() });
+            decisions.push(Decision::AssignParts {
+                task,
+                parts: nodes.into_iter().zip(ranks).collect(),
+            });
         }
     }
 
-    /// Reserves nodes for the task that has waited longest, and assigns the task once the nodes are empty. Call this
-    /// before assigning other tasks.
+    /// Reserves nodes for the task that has waited longest, and assigns the task once the nodes are
+    /// empty. Call this before assigning other tasks.
     pub(super) fn gather(
         &mut self,
         now: Timestamp,
@@ -174,7 +190,8 @@ impl Dispatcher {
                 None => {}
             }
         }
-        if self.gangs.gathering.is_none() && self.gangs.rests_until.is_none_or(|until| now >= until) {
+        if self.gangs.gathering.is_none() && self.gangs.rests_until.is_none_or(|until| now >= until)
+        {
             let mut longest: Vec<(Timestamp, TaskKey)> = self
                 .gangs
                 .waiting
@@ -183,8 +200,9 @@ impl Dispatcher {
                 .map(|(task, since)| (*since, *task))
                 .collect();
             longest.sort();
-            let found =
-                longest.into_iter().find_map(|(_, task)| Some((task, self.nearest(cluster, view, task)?)));
+            let found = longest
+                .into_iter()
+                .find_map(|(_, task)| Some((task, self.nearest(cluster, view, task)?)));
             self.gangs.gathering = found.map(|(task, nodes)| {
                 let until = now.plus_ms(self.gangs.next_ms.unwrap_or(GATHER_MS));
                 NodeReservation { task, nodes, until, recalled: BTreeSet::new() }
@@ -203,8 +221,10 @@ impl Dispatcher {
         }
         for node in nodes {
             self.forget_room(node);
-            let unstarted = cluster.attempts_on(node).filter(|held| !held.started && held.ending.is_none());
-            let mut attempts: Vec<_> = unstarted.map(|held| held.attempt).take(RECALL_MAX).collect();
+            let unstarted =
+                cluster.attempts_on(node).filter(|held| !held.started && held.ending.is_none());
+            let mut attempts: Vec<_> =
+                unstarted.map(|held| held.attempt).take(RECALL_MAX).collect();
             if let Some(gathering) = &mut self.gangs.gathering {
                 attempts.retain(|attempt| gathering.recalled.insert(*attempt));
             }
@@ -214,8 +234,14 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the nodes that will be empty soonest, as many as the task needs; `None` if there are too few, or other tasks come first.
-    fn nearest(&self, cluster: &Cluster, view: &ReadyPool, task: TaskKey) -> Option<BTreeSet<NodeKey>> {
+    /// Returns the nodes that will be empty soonest, as many as the task needs; `None` if there are
+    /// too few, or other tasks come first.
+    fn nearest(
+        &self,
+        cluster: &Cluster,
+        view: &ReadyPool,
+        task: TaskKey,
+    ) -> Option<BTreeSet<NodeKey>> {
         let job = cluster.job(cluster.task(task)?.job)?;
         if view.jobs_by_age().next().is_some_and(|first| first.priority > job.spec.priority)
             || view.parallel_left(job.key) == 0
@@ -232,7 +258,8 @@ impl Dispatcher {
         let mut suiting: Vec<_> = suiting.collect();
         suiting.sort();
         let needs = usize::from(cluster.instances(task)?);
-        (suiting.len() >= needs).then(|| suiting.into_iter().take(needs).map(|(_, _, node)| node).collect())
+        (suiting.len() >= needs)
+            .then(|| suiting.into_iter().take(needs).map(|(_, _, node)| node).collect())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Carries out the planner's decisions for one pool.
 //!
-//! In a pool with one node per machine, the dispatcher only follows the plan. In a pool with an Azure VM size, it follows the plan
-//! while any waiting task claims resources. Then it queues plain tasks on the nodes whose slots are not reserved.
+//! In a pool with one node per machine, the dispatcher only follows the plan. In a pool with an
+//! Azure VM size, it follows the plan while any waiting task claims resources. Then it queues plain
+//! tasks on the nodes whose slots are not reserved.
 
 use super::{Chunks, Decision, Dispatcher, IN_FLIGHT_MAX, RECALL_MAX, beyond_slots, propose};
 use crate::scheduling::planner::{self, LocalView, Plan, Start};
@@ -14,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const CLEARING_MS: u64 = 1_000;
 
 impl Dispatcher {
-    /// Calls `plan` with this dispatcher's local view: its nodes' free slots and its unapplied proposals.
+    /// Calls `plan` with this dispatcher's local view: its nodes' free slots and its unapplied
+    /// proposals.
     fn with_local_view<T>(&self, cluster: &Cluster, plan: impl FnOnce(&LocalView) -> T) -> T {
         // Omit assignments that are applied but not yet answered: the state already counts them.
         let is_unapplied =
@@ -27,12 +29,17 @@ impl Dispatcher {
         let mut proposed = Vec::new();
         let mut slots_proposed = BTreeMap::<NodeKey, u32>::new();
         for (task, nodes, slots) in singles.chain(gangs).filter(|(task, ..)| is_unapplied(task)) {
-            nodes.iter().for_each(|node| *slots_proposed.entry(*node).or_default() += u32::from(slots));
+            nodes
+                .iter()
+                .for_each(|node| *slots_proposed.entry(*node).or_default() += u32::from(slots));
             proposed.push((task, nodes));
         }
         let free_slots = |node: NodeKey| {
-            let asked =
-                self.asks.get(&node).copied().filter(|asked| *asked > 0 && !self.gangs.gathers(node))?;
+            let asked = self
+                .asks
+                .get(&node)
+                .copied()
+                .filter(|asked| *asked > 0 && !self.gangs.gathers(node))?;
             let carrier = cluster.carrier(node)?;
             let held = carrier.load.slots() + slots_proposed.get(&node).copied().unwrap_or(0);
             Some(asked.min(carrier.record.slots.into()).saturating_sub(held))
@@ -48,20 +55,23 @@ impl Dispatcher {
         })
     }
 
-    /// Returns the planner's decisions for this pool. Skips the planner if no task of the pool claims resources.
+    /// Returns the planner's decisions for this pool. Skips the planner if no task of the pool
+    /// claims resources.
     pub(super) fn planned(&mut self, now: Timestamp, cluster: &Cluster, view: &ReadyPool) -> Plan {
         if !view.is_planned() {
             return Plan::default();
         }
         let mut plan = self.with_local_view(cluster, |local| planner::plan(now, cluster, local));
-        // Plan again soon if a task starts in another pool: that start may change this pool's plan, and no event reports it.
+        // Plan again soon if a task starts in another pool: that start may change this pool's plan,
+        // and no event reports it.
         self.lacks |= plan.has_waiting || plan.starts.iter().any(|start| start.pool != self.pool);
         plan.reserved_nodes.retain(|node| self.asks.contains_key(node));
         plan.starts.retain(|start| start.pool == self.pool);
         plan
     }
 
-    /// Returns how many of this pool's machines each plan examines, if the pool has one node per machine.
+    /// Returns how many of this pool's machines each plan examines, if the pool has one node per
+    /// machine.
     pub fn machines_read(&self, cluster: &Cluster) -> u64 {
         cluster
             .pool(self.pool)
@@ -89,7 +99,8 @@ impl Dispatcher {
         chunks
     }
 
-    /// Keeps plain tasks away from the `reserved` nodes, and recalls the tasks that are queued there.
+    /// Keeps plain tasks away from the `reserved` nodes, and recalls the tasks that are queued
+    /// there.
     pub(super) fn keep_reserved(
         &mut self,
         cluster: &Cluster,
@@ -104,8 +115,10 @@ impl Dispatcher {
             if cluster.carrier(node).is_none_or(|carrier| beyond_slots(&carrier) == 0) {
                 continue;
             }
-            let unstarted = cluster.attempts_on(node).filter(|held| held.slots > 0 && held.is_to_start());
-            let mut attempts: Vec<_> = unstarted.map(|held| held.attempt).take(RECALL_MAX).collect();
+            let unstarted =
+                cluster.attempts_on(node).filter(|held| held.slots > 0 && held.is_to_start());
+            let mut attempts: Vec<_> =
+                unstarted.map(|held| held.attempt).take(RECALL_MAX).collect();
             self.recalled_from_reserved.extend(&attempts);
             attempts.retain(|attempt| !recalled.contains(attempt));
             if !attempts.is_empty() {
@@ -130,7 +143,12 @@ impl Dispatcher {
     }
 
     /// Preempts running tasks to free resources for this pool's waiting tasks.
-    pub(super) fn make_room(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
+    pub(super) fn make_room(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        decisions: &mut Vec<Decision>,
+    ) {
         if !self.lacks || self.next_clearing.is_some_and(|at| now < at) {
             return;
         }
@@ -140,9 +158,13 @@ impl Dispatcher {
         }
 
         let Some(pool) = cluster.pool(self.pool) else { return };
-        for (job, attempts) in self.with_local_view(cluster, |local| planner::make_room(now, cluster, local))
+        for (job, attempts) in
+            self.with_local_view(cluster, |local| planner::make_room(now, cluster, local))
         {
-            if cluster.job(job).is_some_and(|job| (job.account, &job.spec.pool) == (pool.account, &pool.id)) {
+            if cluster
+                .job(job)
+                .is_some_and(|job| (job.account, &job.spec.pool) == (pool.account, &pool.id))
+            {
                 decisions.push(Decision::MakeRoom { job, attempts });
             }
         }

@@ -1,7 +1,8 @@
-//! Preemption: requeues running tasks to make room for tasks of a higher priority (`jobs-and-tasks.md` §7.4).
+//! Preemption: requeues running tasks to make room for tasks of a higher priority
+//! (`jobs-and-tasks.md` §7.4).
 //!
-//! Preemption runs only once prefetched tasks have been recalled and nothing is in flight, so that freed slots go to the first waiting
-//! task. `scheduling::victims` chooses the tasks.
+//! Preemption runs only once prefetched tasks have been recalled and nothing is in flight, so that
+//! freed slots go to the first waiting task. `scheduling::victims` chooses the tasks.
 
 use super::{Decision, Dispatcher};
 use crate::scheduling::footprint::Footprint;
@@ -11,7 +12,8 @@ use crate::state::{Cluster, Needs, NodeRecord};
 use lote_types::model::{JobKey, NodeKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// Maximum number of tasks preempted in one check, and of waiting tasks considered per job and slot count.
+/// Maximum number of tasks preempted in one check, and of waiting tasks considered per job and slot
+/// count.
 const VICTIMS_MAX: usize = 64;
 /// Interval between preemption checks.
 const LOOK_MS: u64 = 1_000;
@@ -36,7 +38,12 @@ impl UnplacedTasks {
 fn occupancy(now: Timestamp, cluster: &Cluster, node: &NodeRecord) -> Occupancy {
     let staying = || cluster.attempts_on(node.key).filter(|held| held.ending.is_none());
     let taken = staying().map(|held| u32::from(held.slots)).sum();
-    Occupancy::of_slots(now, node.slots, taken, staying().filter_map(|held| cluster.victim(held.attempt)))
+    Occupancy::of_slots(
+        now,
+        node.slots,
+        taken,
+        staying().filter_map(|held| cluster.victim(held.attempt)),
+    )
 }
 
 /// Returns the least harmful way to make room for one of the tasks, with the index of its node.
@@ -68,7 +75,10 @@ impl Dispatcher {
         decisions: &mut Vec<Decision>,
     ) {
         self.wants_room = !wanting.is_empty();
-        if wanting.is_empty() || !self.recalls.is_empty() || self.next_preemption.is_some_and(|at| now < at) {
+        if wanting.is_empty()
+            || !self.recalls.is_empty()
+            || self.next_preemption.is_some_and(|at| now < at)
+        {
             return;
         }
         let highest = wanting.iter().map(|wanting| wanting.priority).max();
@@ -80,9 +90,12 @@ impl Dispatcher {
             return;
         }
 
-        // Skip nodes that ask for fewer tasks than they have slots: they would not take the waiting task.
+        // Skip nodes that ask for fewer tasks than they have slots: they would not take the waiting
+        // task.
         let nodes = self.asks.iter().filter_map(|(key, asked)| {
-            cluster.node(*key).filter(|node| *asked >= node.slots.into() && cluster.node_accepts(*key))
+            cluster
+                .node(*key)
+                .filter(|node| *asked >= node.slots.into() && cluster.node_accepts(*key))
         });
         let mut nodes: Vec<_> = nodes.map(|node| (node, occupancy(now, cluster, node))).collect();
         let mut victims: BTreeMap<(NodeKey, i16), Vec<_>> = BTreeMap::new();
@@ -90,7 +103,8 @@ impl Dispatcher {
         for tasks in wanting {
             for _ in 0..tasks.count.min(VICTIMS_MAX) {
                 let best = best_clearing(cluster, view, &nodes, tasks);
-                let Some((index, clearing)) = best.filter(|(_, clearing)| clearing.victims.len() <= left)
+                let Some((index, clearing)) =
+                    best.filter(|(_, clearing)| clearing.victims.len() <= left)
                 else {
                     break; // The other tasks of this kind find no room either.
                 };
@@ -105,10 +119,12 @@ impl Dispatcher {
 
         let wait = if victims.is_empty() { LOOK_IN_VAIN_MS } else { LOOK_MS };
         self.next_preemption = Some(now.plus_ms(wait));
-        decisions.extend(victims.into_iter().map(|((node, priority), attempts)| Decision::Preempt {
-            node,
-            priority,
-            attempts,
-        }));
+        decisions.extend(
+            victims.into_iter().map(|((node, priority), attempts)| Decision::Preempt {
+                node,
+                priority,
+                attempts,
+            }),
+        );
     }
 }

@@ -1,18 +1,21 @@
 //! Recalls prefetched tasks from overloaded nodes while other nodes have free slots.
 //!
-//! A node sizes its prefetch by its recent tasks. After very short tasks it asks for many, and may then queue long tasks that idle nodes
-//! could run. So when no task is left to assign, attempts beyond a node's slots are recalled, youngest first, while other nodes have room.
+//! A node sizes its prefetch by its recent tasks. After very short tasks it asks for many, and may
+//! then queue long tasks that idle nodes could run. So when no task is left to assign, attempts
+//! beyond a node's slots are recalled, youngest first, while other nodes have room.
 //!
-//! Tasks cannot bounce between nodes: a node keeps enough tasks to fill its slots, and free slots are filled first, so a recalled task goes
-//! to a node that can start it. Only attempts that have waited for [`REBALANCE_MS`] are recalled, so a task moves at most once in that
-//! time, and queues of short tasks are left alone.
+//! Tasks cannot bounce between nodes: a node keeps enough tasks to fill its slots, and free slots
+//! are filled first, so a recalled task goes to a node that can start it. Only attempts that have
+//! waited for [`REBALANCE_MS`] are recalled, so a task moves at most once in that time, and queues
+//! of short tasks are left alone.
 
 use super::{Decision, Dispatcher, RECALL_MAX, SpareSlots, beyond_slots};
 use crate::state::{Cluster, TaskPlace};
 use lote_types::model::{AttemptRef, NodeKey, Timestamp};
 use std::collections::BTreeMap;
 
-/// How long an attempt must have waited on its node before a recall; also the interval between checks.
+/// How long an attempt must have waited on its node before a recall; also the interval between
+/// checks.
 pub(super) const REBALANCE_MS: u64 = 1_000;
 
 /// The number of slots on each node that could start a task now.
@@ -24,20 +27,30 @@ impl Free {
         u32::try_from(room.free).unwrap_or(0).min(room.wants)
     }
 
-    /// Takes `slots` slots from the node with the most free slots. Returns false if no node has enough.
+    /// Takes `slots` slots from the node with the most free slots. Returns false if no node has
+    /// enough.
     fn take(&mut self, slots: u16) -> bool {
         let best = self.0.iter_mut().max_by_key(|(_, free)| **free);
-        let Some((_, free)) = best.filter(|(_, free)| **free >= u32::from(slots)) else { return false };
+        let Some((_, free)) = best.filter(|(_, free)| **free >= u32::from(slots)) else {
+            return false;
+        };
         *free -= u32::from(slots);
         true
     }
 }
 
 impl Dispatcher {
-    /// Recalls prefetched tasks that other nodes could start now. Call this only when the step assigned no task and no
-    /// proposal is in flight.
-    pub(super) fn rebalance(&mut self, now: Timestamp, cluster: &Cluster, decisions: &mut Vec<Decision>) {
-        if self.crowded.is_empty() || self.rebalanced.is_some_and(|at| now.since_ms(at) < REBALANCE_MS) {
+    /// Recalls prefetched tasks that other nodes could start now. Call this only when the step
+    /// assigned no task and no proposal is in flight.
+    pub(super) fn rebalance(
+        &mut self,
+        now: Timestamp,
+        cluster: &Cluster,
+        decisions: &mut Vec<Decision>,
+    ) {
+        if self.crowded.is_empty()
+            || self.rebalanced.is_some_and(|at| now.since_ms(at) < REBALANCE_MS)
+        {
             return;
         }
         let free = self.rooms.iter().map(|(node, room)| (*node, Free::of(room)));
@@ -63,7 +76,8 @@ pub(super) fn has_waited(now: Timestamp, cluster: &Cluster, attempt: AttemptRef)
     matches!(place, Some(TaskPlace::Assigned { at, .. }) if now.since_ms(at) >= REBALANCE_MS)
 }
 
-/// Returns the attempts to recall from a node, youngest first: queued attempts that have waited long enough and fit into `free`.
+/// Returns the attempts to recall from a node, youngest first: queued attempts that have waited
+/// long enough and fit into `free`.
 fn beyond_its_slots(
     now: Timestamp,
     cluster: &Cluster,

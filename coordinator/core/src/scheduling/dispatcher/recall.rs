@@ -22,7 +22,8 @@ impl Dispatcher {
         let mut count = 0;
         for node in self.asks.keys() {
             let mut attempts = Vec::new();
-            let prefetched = cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
+            let prefetched =
+                cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
             for held in prefetched.collect::<Vec<_>>().into_iter().rev() {
                 let job = cluster.task(held.attempt.task).and_then(|task| cluster.job(task.job));
                 let Some(job) = job.filter(|job| job.spec.priority < priority) else { continue };
@@ -44,8 +45,11 @@ impl Dispatcher {
         }
         self.recalls = still_out;
         // Tasks in flight are not on their nodes yet; the next step considers them.
-        let flying =
-            self.flights.values().filter_map(|flight| cluster.job(flight.job)).map(|job| job.spec.priority);
+        let flying = self
+            .flights
+            .values()
+            .filter_map(|flight| cluster.job(flight.job))
+            .map(|job| job.spec.priority);
         self.lowest_given = flying.min().unwrap_or(i16::MAX).min(lowest);
     }
 }

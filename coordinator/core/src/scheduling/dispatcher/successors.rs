@@ -1,8 +1,9 @@
-//! Queues short tasks in advance on the full nodes of a pool with one node per machine, and recalls them. These prefetched tasks are called
-//! *successors* (`state/pools/successors.rs`).
+//! Queues short tasks in advance on the full nodes of a pool with one node per machine, and recalls
+//! them. These prefetched tasks are called *successors* (`state/pools/successors.rs`).
 //!
-//! Successors keep the planner's rules, because a node gets them only while every waiting job could have successors there too. So no job
-//! needs a reservation, and the jobs take turns in the usual [`Order`].
+//! Successors keep the planner's rules, because a node gets them only while every waiting job could
+//! have successors there too. So no job needs a reservation, and the jobs take turns in the usual
+//! [`Order`].
 
 use super::rebalance::{REBALANCE_MS, has_waited};
 use super::{Chunks, Decision, Dispatcher, IN_FLIGHT_MAX, beyond_slots};
@@ -13,10 +14,11 @@ use lote_types::model::{AttemptRef, JobKey, NodeKey, TaskKey, Timestamp};
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
-/// With more waiting jobs than this, no task is prefetched, because each plan would look at all of them for each node.
+/// With more waiting jobs than this, no task is prefetched, because each plan would look at all of
+/// them for each node.
 const JOBS_MAX: usize = 16;
-/// Jobs share a node's queue only while none of their tasks has run longer than this. Long tasks would keep every slot that they get
-/// from the queue, beyond their owner's fair share.
+/// Jobs share a node's queue only while none of their tasks has run longer than this. Long tasks
+/// would keep every slot that they get from the queue, beyond their owner's fair share.
 const SHORT_MS: u64 = 2_000;
 
 /// The prefetched tasks of one node.
@@ -49,7 +51,9 @@ fn candidates<'a>(
         !estimate.is_guess && estimate.ms() <= SHORT_MS
     };
     let may_share = || {
-        cluster.version() >= ClusterVersion::V12 && waiting.len() <= JOBS_MAX && waiting.iter().all(is_short)
+        cluster.version() >= ClusterVersion::V12
+            && waiting.len() <= JOBS_MAX
+            && waiting.iter().all(is_short)
     };
     if waiting.len() > 1 && !may_share() {
         return None;
@@ -65,7 +69,13 @@ fn candidates<'a>(
     waiting.iter().map(tasks_of).collect()
 }
 
-fn charge<'a>(order: &mut Order<'a>, cluster: &'a Cluster, view: &ReadyPool<'a>, job: JobKey, count: u64) {
+fn charge<'a>(
+    order: &mut Order<'a>,
+    cluster: &'a Cluster,
+    view: &ReadyPool<'a>,
+    job: JobKey,
+    count: u64,
+) {
     let (work, limits) = view.work(job, 1);
     order.charge(view, cluster.person(job), work, limits, u32::try_from(count).unwrap_or(u32::MAX));
 }
@@ -171,20 +181,28 @@ impl Dispatcher {
                 && firsts.iter().all(|first| self.may_follow(cluster, view, *first, node));
             takes_all.then_some(count as usize)
         };
-        let places =
-            self.eager.iter().flat_map(|&node| std::iter::repeat_n(node, count_on(node).unwrap_or(0)));
+        let places = self
+            .eager
+            .iter()
+            .flat_map(|&node| std::iter::repeat_n(node, count_on(node).unwrap_or(0)));
         places.take(IN_FLIGHT_MAX.saturating_sub(self.flights.len())).collect()
     }
 
     /// The job's oldest task that is not proposed yet, if the job may start one more.
-    fn next_candidate(&self, view: &ReadyPool, job: JobKey, candidates: &mut Candidates) -> Option<TaskKey> {
+    fn next_candidate(
+        &self,
+        view: &ReadyPool,
+        job: JobKey,
+        candidates: &mut Candidates,
+    ) -> Option<TaskKey> {
         let (proposed, _) = self.of_job.get(&job).copied().unwrap_or_default();
         let tasks = candidates.get_mut(&job).filter(|_| proposed < view.parallel_left(job))?;
         while tasks.next_if(|task| self.flights.contains_key(task)).is_some() {}
         tasks.peek().copied()
     }
 
-    /// Whether the state will accept the task as a successor, after the tasks of its owner that are proposed.
+    /// Whether the state will accept the task as a successor, after the tasks of its owner that are
+    /// proposed.
     fn may_follow(
         &self,
         cluster: &Cluster,
@@ -192,12 +210,14 @@ impl Dispatcher {
         (task, job): (TaskKey, JobKey),
         node: NodeKey,
     ) -> bool {
-        let of_owner = self.of_job.iter().filter(|(other, _)| cluster.person(**other) == cluster.person(job));
+        let of_owner =
+            self.of_job.iter().filter(|(other, _)| cluster.person(**other) == cluster.person(job));
         let proposed: u64 = of_owner.map(|(_, (count, _))| count).sum();
         view.takes_successors(task, node, u16::try_from(proposed + 1).unwrap_or(u16::MAX))
     }
 
-    /// Records which of the changed nodes ask to prefetch tasks, and which hold prefetched tasks from an earlier leader.
+    /// Records which of the changed nodes ask to prefetch tasks, and which hold prefetched tasks
+    /// from an earlier leader.
     pub(super) fn look_for_successors(&mut self, cluster: &Cluster) {
         for node in std::mem::take(&mut self.dirty) {
             let Some(carrier) = cluster.carrier(node) else { continue };
@@ -208,14 +228,17 @@ impl Dispatcher {
             };
             if beyond_slots(&carrier) > 0
                 && !self.successors.contains_key(&node)
-                && let Some(task) = cluster.attempts_on(node).find_map(|held| cluster.task(held.attempt.task))
+                && let Some(task) =
+                    cluster.attempts_on(node).find_map(|held| cluster.task(held.attempt.task))
             {
-                self.successors.insert(node, Successors { jobs: vec![task.job], is_recalled: false });
+                self.successors
+                    .insert(node, Successors { jobs: vec![task.job], is_recalled: false });
             }
         }
     }
 
-    /// Recalls prefetched tasks if a further job waits, or if the tasks ahead of them run longer than expected.
+    /// Recalls prefetched tasks if a further job waits, or if the tasks ahead of them run longer
+    /// than expected.
     fn recall_successors(
         &mut self,
         now: Timestamp,
@@ -227,7 +250,8 @@ impl Dispatcher {
             self.slots_to_node.contains_key(node)
                 || cluster.carrier(*node).is_some_and(|node| beyond_slots(&node) > 0)
         });
-        // Keep polling while nodes hold prefetched tasks: no event signals that they have waited too long.
+        // Keep polling while nodes hold prefetched tasks: no event signals that they have waited
+        // too long.
         self.lacks |= !self.successors.is_empty();
         let is_time_to_look = self.rebalanced.is_none_or(|at| now.since_ms(at) >= REBALANCE_MS);
         if is_time_to_look {
@@ -235,16 +259,21 @@ impl Dispatcher {
         }
         for (node, sent) in &mut self.successors {
             let is_in_the_way = sent.pass_over(waiting);
-            // Delay an urgent recall while assignments to the node are in flight, so that the recall includes them.
-            let is_urgent = is_in_the_way && !sent.is_recalled && !self.slots_to_node.contains_key(node);
+            // Delay an urgent recall while assignments to the node are in flight, so that the
+            // recall includes them.
+            let is_urgent =
+                is_in_the_way && !sent.is_recalled && !self.slots_to_node.contains_key(node);
             if !is_urgent && !is_time_to_look {
                 continue;
             }
-            // Recall every attempt that is not reported as started. The node returns only the attempts that really have not started.
-            let unstarted = cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
+            // Recall every attempt that is not reported as started. The node returns only the
+            // attempts that really have not started.
+            let unstarted =
+                cluster.attempts_on(*node).filter(|held| !held.started && held.ending.is_none());
             let attempts: Vec<AttemptRef> = unstarted.map(|held| held.attempt).collect();
             if !attempts.is_empty()
-                && (is_in_the_way || attempts.iter().any(|attempt| has_waited(now, cluster, *attempt)))
+                && (is_in_the_way
+                    || attempts.iter().any(|attempt| has_waited(now, cluster, *attempt)))
             {
                 sent.is_recalled = true;
                 decisions.push(Decision::Recall { node: *node, attempts });

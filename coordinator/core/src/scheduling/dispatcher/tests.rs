@@ -37,14 +37,17 @@ impl Rig {
     fn put_back(&mut self) -> Vec<TaskKey> {
         let mut tasks = Vec::new();
         for decision in self.plan() {
-            let Decision::Preempt { node, priority, attempts } = decision else { panic!("{decision:?}") };
+            let Decision::Preempt { node, priority, attempts } = decision else {
+                panic!("{decision:?}")
+            };
             tasks.extend(attempts.iter().map(|attempt| attempt.task));
             self.w.ok(Action::Preempt { node, priority, attempts });
         }
         tasks
     }
 
-    /// Plans and applies all decisions; attempts start at once while their node has free slots. Returns the number of assigned tasks.
+    /// Plans and applies all decisions; attempts start at once while their node has free slots.
+    /// Returns the number of assigned tasks.
     pub fn step(&mut self) -> usize {
         let mut count = 0;
         for decision in self.plan() {
@@ -153,7 +156,10 @@ fn spec_j_s3_max_parallel_tasks_holds_across_proposals_in_flight() {
     rig.w.tasks("j", 5);
     rig.ask_all(10);
     let decisions = rig.plan();
-    assert!(matches!(&decisions[..], [Decision::Assign { tasks, .. }] if tasks.len() == 2), "{decisions:?}");
+    assert!(
+        matches!(&decisions[..], [Decision::Assign { tasks, .. }] if tasks.len() == 2),
+        "{decisions:?}"
+    );
     assert_eq!(rig.plan(), [], "two are in flight");
 }
 
@@ -221,7 +227,9 @@ fn managers_go_by_the_fill_type_too() {
         let task = rig.w.task("j", "a");
         rig.w.run(nodes[0], task);
         let spec = Box::new(job_spec("managed", "p"));
-        rig.w.ok(Action::JobAdd { spec: Box::new(JobSpec { manager: Some(Box::new(manager())), ..*spec }) });
+        rig.w.ok(Action::JobAdd {
+            spec: Box::new(JobSpec { manager: Some(Box::new(manager())), ..*spec }),
+        });
         rig.ask_all(4);
         rig.step();
         assert_eq!(rig.given.last().unwrap().0, nodes[expected], "{fill:?}");
@@ -237,7 +245,8 @@ fn prefetch_comes_after_every_free_slot() {
         rig.ask_all(6);
         assert_eq!(rig.step(), 12);
         for node in rig.w.nodes("p") {
-            let first = tasks[..4].iter().filter(|task| rig.w.record(**task).last_node == Some(node));
+            let first =
+                tasks[..4].iter().filter(|task| rig.w.record(**task).last_node == Some(node));
             assert_eq!(first.count(), 2, "{fill:?}");
         }
         for node in rig.w.nodes("p") {
@@ -317,7 +326,10 @@ fn spec_j_s2_a_task_of_a_willing_job_is_put_back_for_one_of_higher_priority() {
     rig.step();
     assert!(rig.running(urgent));
     let record = rig.w.record(a);
-    assert_eq!((record.state(), record.retry_count, record.requeue_count), (TaskState::Active, 0, 1));
+    assert_eq!(
+        (record.state(), record.retry_count, record.requeue_count),
+        (TaskState::Active, 0, 1)
+    );
     rig.finish(urgent);
     rig.step();
     assert!(rig.running(a), "it keeps its place");
@@ -365,7 +377,8 @@ fn the_smallest_set_of_the_lowest_and_youngest_makes_room() {
     run(&mut rig, "low", "other", 3, 1);
     rig.w.pass_ms(60_000);
     rig.w.task_with("high", wide("wants-2", 2));
-    // Preempting the younger task of the lowest priority is enough. The other node would need a victim of higher priority.
+    // Preempting the younger task of the lowest priority is enough. The other node would need a
+    // victim of higher priority.
     assert_eq!(rig.put_back(), [young]);
     obey(&mut rig);
     rig.step();
@@ -402,7 +415,9 @@ fn what_is_in_flight_is_not_upcoming_however_much_that_is() {
     rig.w.job("j", "p");
     let tasks = rig.w.tasks("j", 6);
     rig.ask_all(4);
-    assert!(matches!(&rig.plan()[..], [Decision::Assign { tasks: given, .. }] if given[..] == tasks[..4]));
+    assert!(
+        matches!(&rig.plan()[..], [Decision::Assign { tasks: given, .. }] if given[..] == tasks[..4])
+    );
     assert_eq!(rig.dispatcher.upcoming(&rig.w.cluster, 2), tasks[4..]);
 }
 
@@ -471,8 +486,10 @@ fn nothing_is_proposed_twice_and_a_failed_proposal_is_made_again() {
     assert_eq!(first.len(), 2);
     assert_eq!(rig.plan(), []);
     // One proposal is lost, the other is applied.
-    let (Decision::Assign { node: lost, tasks: lost_tasks }, Decision::Assign { node, tasks: kept }) =
-        (first[0].clone(), first[1].clone())
+    let (
+        Decision::Assign { node: lost, tasks: lost_tasks },
+        Decision::Assign { node, tasks: kept },
+    ) = (first[0].clone(), first[1].clone())
     else {
         panic!("{first:?}")
     };
@@ -483,7 +500,9 @@ fn nothing_is_proposed_twice_and_a_failed_proposal_is_made_again() {
     assert_eq!(rig.dispatcher.in_flight(), 2);
     // If the lost proposal is applied after all, its repetition changes nothing.
     rig.w.assign(lost, &lost_tasks);
-    let Outcome::Assigned(again) = rig.w.ok(Action::Assign { node: lost, tasks: lost_tasks.clone() }) else {
+    let Outcome::Assigned(again) =
+        rig.w.ok(Action::Assign { node: lost, tasks: lost_tasks.clone() })
+    else {
         panic!("no answer")
     };
     assert!(again.is_empty());
@@ -575,7 +594,8 @@ fn a_rebuilt_dispatcher_goes_on() {
     assert!(rig.running(tasks[0]) && rig.running(tasks[1]) && !rig.running(tasks[2]));
 }
 
-/// An unbalanced pool with `slots` per node. The first node got `held` tasks of `needs` slots each while no other node asked for work.
+/// An unbalanced pool with `slots` per node. The first node got `held` tasks of `needs` slots each
+/// while no other node asked for work.
 struct UnbalancedPool {
     slots: u16,
     held: usize,
@@ -605,7 +625,9 @@ fn asked_back(case: &UnbalancedPool, change: impl FnOnce(&mut Rig)) -> Vec<usize
     for decision in decisions {
         let Decision::Recall { node, attempts } = decision else { panic!("{decision:?}") };
         assert_eq!(node, nodes[0]);
-        found.extend(attempts.iter().map(|attempt| tasks.iter().position(|t| *t == attempt.task).unwrap()));
+        found.extend(
+            attempts.iter().map(|attempt| tasks.iter().position(|t| *t == attempt.task).unwrap()),
+        );
     }
     found
 }
@@ -627,7 +649,11 @@ fn what_others_could_start_is_asked_back() {
             UnbalancedPool { slots: 3, needs: 2, others_ask: 3, held: 4, ..LOPSIDED },
             vec![3, 2],
         ),
-        ("not even one fits", UnbalancedPool { slots: 2, needs: 2, others_ask: 1, ..LOPSIDED }, vec![]),
+        (
+            "not even one fits",
+            UnbalancedPool { slots: 2, needs: 2, others_ask: 1, ..LOPSIDED },
+            vec![],
+        ),
     ];
     for (name, case, expected) in cases {
         assert_eq!(asked_back(&case, |_| ()), expected, "{name}");

@@ -1,5 +1,6 @@
-//! Gives slots to plain tasks, which claim no cores, memory or GPUs, in the [`Order`] of their jobs. Unlike the planner, this reads only
-//! the nodes that have room, and lets nodes prefetch tasks.
+//! Gives slots to plain tasks, which claim no cores, memory or GPUs, in the [`Order`] of their
+//! jobs. Unlike the planner, this reads only the nodes that have room, and lets nodes prefetch
+//! tasks.
 
 use super::preempt::UnplacedTasks;
 use super::{Chunks, Decision, Dispatcher, IN_FLIGHT_MAX, PreferredNodes, ReadyTaskCursor};
@@ -10,7 +11,8 @@ use crate::state::{Cluster, ClusterVersion, Needs};
 use lote_types::model::{JobKey, TaskKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of groups of unplaced tasks (same job, same slot count) that one dispatch step considers for preemption.
+/// Maximum number of groups of unplaced tasks (same job, same slot count) that one dispatch step
+/// considers for preemption.
 const UNPLACED_MAX: usize = 64;
 /// Maximum number of multi-node tasks of one job that one step considers.
 const GANGS_MAX: usize = 16;
@@ -19,7 +21,8 @@ const GANGS_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Unplaced {
     pub tasks: Vec<UnplacedTasks>,
-    /// The priority and waiting slots of the first job for which prefetched tasks should be recalled.
+    /// The priority and waiting slots of the first job for which prefetched tasks should be
+    /// recalled.
     pub first: Option<(i16, u64)>,
 }
 
@@ -29,13 +32,15 @@ struct Round<'a, 'step> {
     cluster: &'a Cluster,
     view: ReadyPool<'a>,
     order: Order<'a>,
-    /// Whether usage can change a decision: other users have jobs too, or there are per-user limits.
+    /// Whether usage can change a decision: other users have jobs too, or there are per-user
+    /// limits.
     counts_usage: bool,
     /// Jobs for which the planner found enough resources but too few free slots.
     short_of_slots: &'step BTreeSet<JobKey>,
     /// Tasks that need at least this many slots fit on no node.
     too_wide: u32,
-    /// Whether nodes may prefetch tasks beyond their free slots. False once a task that cannot be prefetched waits for a slot.
+    /// Whether nodes may prefetch tasks beyond their free slots. False once a task that cannot be
+    /// prefetched waits for a slot.
     queues: bool,
     chunks: &'step mut Chunks,
     decisions: &'step mut Vec<Decision>,
@@ -43,7 +48,8 @@ struct Round<'a, 'step> {
 }
 
 impl Dispatcher {
-    /// Adds plain tasks to `chunks`, and multi-node tasks to `decisions`, until no further task fits.
+    /// Adds plain tasks to `chunks`, and multi-node tasks to `decisions`, until no further task
+    /// fits.
     pub(super) fn assign(
         &mut self,
         now: Timestamp,
@@ -100,7 +106,10 @@ impl<'a> Round<'a, '_> {
         let (in_flight, _) = self.dispatcher.of_job.get(&job).copied().unwrap_or_default();
         let manager = view.manager(job);
         ReadyTaskCursor {
-            classes: view.tasks(job).map(|(slots, tasks)| (slots, tasks.iter().peekable())).collect(),
+            classes: view
+                .tasks(job)
+                .map(|(slots, tasks)| (slots, tasks.iter().peekable()))
+                .collect(),
             gangs: view.gangs(job).take(GANGS_MAX).collect(),
             manager,
             is_planned: view.requests(job),
@@ -152,12 +161,25 @@ impl<'a> Round<'a, '_> {
         Verdict::Lacks(Width::on_one_node(slots))
     }
 
-    fn place(&mut self, turn: Turn, walk: &mut ReadyTaskCursor, task: TaskKey, slots: u16) -> Verdict {
+    fn place(
+        &mut self,
+        turn: Turn,
+        walk: &mut ReadyTaskCursor,
+        task: TaskKey,
+        slots: u16,
+    ) -> Verdict {
         let needs = walk.needs(slots);
         let wish = self.cluster.task(task).and_then(|task| task.wish());
         let preferred = PreferredNodes { wish, near: self.dispatcher.near.to(task) };
         let node = if walk.is_choosy {
-            self.dispatcher.find_node_for(self.cluster, &self.view, turn.job, needs, preferred, self.queues)
+            self.dispatcher.find_node_for(
+                self.cluster,
+                &self.view,
+                turn.job,
+                needs,
+                preferred,
+                self.queues,
+            )
         } else {
             self.dispatcher.find_node(self.view.pool.spec.fill_type, slots, preferred, self.queues)
         };
@@ -180,7 +202,8 @@ impl<'a> Round<'a, '_> {
         Verdict::Started { slots: slots.into() }
     }
 
-    /// Stops prefetching for a task that needs free slots, because prefetched tasks would take each slot first.
+    /// Stops prefetching for a task that needs free slots, because prefetched tasks would take each
+    /// slot first.
     fn wait_for_slots(&mut self, turn: Turn, walk: &ReadyTaskCursor, slots: u16) {
         if walk.manager.is_some() {
             return;
@@ -191,7 +214,13 @@ impl<'a> Round<'a, '_> {
         self.note_unplaced(turn, walk, Some(needs), has_node);
     }
 
-    fn note_unplaced(&mut self, turn: Turn, walk: &ReadyTaskCursor, only: Option<Needs>, may_recall: bool) {
+    fn note_unplaced(
+        &mut self,
+        turn: Turn,
+        walk: &ReadyTaskCursor,
+        only: Option<Needs>,
+        may_recall: bool,
+    ) {
         let tasks = self.dispatcher.wanting(turn.job, turn.priority(), walk, only);
         if may_recall && !tasks.is_empty() && self.dispatcher.lowest_given < turn.priority() {
             self.unplaced
@@ -247,7 +276,10 @@ mod tests {
     fn with_gpus(count: u32) -> Rig {
         let mut rig = Rig::new(count, 1, |_| ());
         for host in 0..count {
-            rig.w.machine(&format!("p-host-{host}"), Resources { cores: 4, memory_mib: 8_192, gpus: 1 });
+            rig.w.machine(
+                &format!("p-host-{host}"),
+                Resources { cores: 4, memory_mib: 8_192, gpus: 1 },
+            );
         }
         rig.ask_all(1);
         rig
@@ -279,9 +311,13 @@ mod tests {
             rig.w.job_of("ben", "b", 1, GPU);
             assert_eq!(rig.step(), 0, "all are in use");
             let told =
-                explain_turn(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, Some("ben")).unwrap();
+                explain_turn(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, Some("ben"))
+                    .unwrap();
             // 8 nodes × (1 core + 1 GPU that counts as 16 cores) × 1 hour = 136 core hours.
-            assert_eq!(told, "anna used 136 core hours lately, you 0: this job is first in the queue");
+            assert_eq!(
+                told,
+                "anna used 136 core hours lately, you 0: this job is first in the queue"
+            );
             let first = task(&rig, "a0");
             rig.finish(first);
             assert_eq!(rig.step(), 1);
@@ -330,7 +366,8 @@ mod tests {
         let job = rig.w.job_record("a2").id.clone();
         let condition = Default::default();
         rig.w.ok(Action::JobPatch { job, condition, patch: Box::new(patch) });
-        let told = explain_turn(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, None).unwrap();
+        let told =
+            explain_turn(&rig.w.cluster, rig.w.job_record("b").key, rig.w.now, None).unwrap();
         assert_eq!(told, "anna used 1 core hour lately, ben 0: anna is first in the queue");
         let first = task(&rig, "a");
         rig.finish(first);
@@ -361,7 +398,9 @@ mod tests {
         assert_eq!(rig.w.reload().digest(), rig.w.cluster.digest());
         rig.w.ok(each(None));
         assert_eq!(rig.step(), 2, "as many as are free");
-        assert!(rig.w.act(Action::LimitEach { name: "unknown".to_owned(), each: Some(1) }).is_err());
+        assert!(
+            rig.w.act(Action::LimitEach { name: "unknown".to_owned(), each: Some(1) }).is_err()
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Hands the jobs of one group to the [`Order`](super::Order) one at a time, and leaves out those that cannot start.
+//! Hands the jobs of one group to the [`Order`](super::Order) one at a time, and leaves out those
+//! that cannot start.
 
 use crate::state::people::estimates::Length;
 use crate::state::query::{ReadyJob, ReadyPool};
@@ -69,8 +70,8 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Returns the next job in dispatch order. Once a job was too long, returns the remaining jobs shortest first, so that one try rules
-    /// out all longer jobs.
+    /// Returns the next job in dispatch order. Once a job was too long, returns the remaining jobs
+    /// shortest first, so that one try rules out all longer jobs.
     pub fn next_job(&mut self) -> Option<ReadyJob> {
         if self.too_long.is_empty() {
             self.last_in_order = Some(self.in_order.next()?);
@@ -81,7 +82,11 @@ impl<'a> Group<'a> {
         let position = |job: ReadyJob| (Reverse(job.priority), job.used_slots, job.turn, job.job);
         loop {
             let (priority, length, job) = jobs.shortest_from(self.shortest_from)?;
-            if self.too_long.iter().any(|tried| tried.basis == length.basis && tried.ms <= length.ms) {
+            if self
+                .too_long
+                .iter()
+                .any(|tried| tried.basis == length.basis && tried.ms <= length.ms)
+            {
                 let longest = Length { ms: u64::MAX, ..length };
                 self.shortest_from = Bound::Excluded((priority, longest, JobKey(u32::MAX)));
                 continue;

@@ -11,8 +11,14 @@ use std::fmt;
 /// One core hour, in core-microseconds.
 const CORE_HOUR: u64 = 3_600_000_000;
 
-/// Returns the queue positions (from 1) of a pool's first `max` waiting jobs, assuming that each job starts one task.
-pub fn places(cluster: &Cluster, pool: PoolKey, now: Timestamp, max: usize) -> BTreeMap<JobKey, u64> {
+/// Returns the queue positions (from 1) of a pool's first `max` waiting jobs, assuming that each
+/// job starts one task.
+pub fn places(
+    cluster: &Cluster,
+    pool: PoolKey,
+    now: Timestamp,
+    max: usize,
+) -> BTreeMap<JobKey, u64> {
     let mut places = BTreeMap::new();
     let Some(view) = cluster.pool_ready(pool) else { return places };
     let mut order = Order::new(now, cluster);
@@ -32,9 +38,14 @@ pub fn places(cluster: &Cluster, pool: PoolKey, now: Timestamp, max: usize) -> B
     places
 }
 
-/// Says in one sentence who is served before a job, for the user `reader` (`None` if the caller uses the account key). Returns `None` if
-/// the job does not compete with jobs of other users.
-pub fn explain_turn(cluster: &Cluster, job: JobKey, now: Timestamp, reader: Option<&str>) -> Option<String> {
+/// Says in one sentence who is served before a job, for the user `reader` (`None` if the caller
+/// uses the account key). Returns `None` if the job does not compete with jobs of other users.
+pub fn explain_turn(
+    cluster: &Cluster,
+    job: JobKey,
+    now: Timestamp,
+    reader: Option<&str>,
+) -> Option<String> {
     let record = cluster.job(job)?;
     let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
     view.ready_job(job)?;
@@ -42,7 +53,9 @@ pub fn explain_turn(cluster: &Cluster, job: JobKey, now: Timestamp, reader: Opti
         return None;
     }
     let reason = cluster.explain_task(view.first_tasks(job).next()?.record.key)?;
-    if reason.needs_a_change() || matches!(reason, WaitReason::Share { .. } | WaitReason::Limit { .. }) {
+    if reason.needs_a_change()
+        || matches!(reason, WaitReason::Share { .. } | WaitReason::Limit { .. })
+    {
         return None;
     }
 
@@ -52,7 +65,8 @@ pub fn explain_turn(cluster: &Cluster, job: JobKey, now: Timestamp, reader: Opti
     let firsts: Vec<JobKey> = std::iter::from_fn(|| order.next()).map(|turn| turn.job).collect();
     let owner = cluster.person(job);
     let people_before = firsts.iter().position(|first| cluster.person(*first) == owner)?;
-    let other = firsts.iter().map(|first| cluster.person(*first)).find(|person| *person != owner)?;
+    let other =
+        firsts.iter().map(|first| cluster.person(*first)).find(|person| *person != owner)?;
     let first = match people_before {
         0 if firsts[0] == job => "this job is first".to_owned(),
         0 => format!("job `{}` is first", cluster.job(firsts[0])?.id),
@@ -64,7 +78,10 @@ pub fn explain_turn(cluster: &Cluster, job: JobKey, now: Timestamp, reader: Opti
     let own_usage = CoreHours(view.lately(owner, now));
     let usage = CoreHours(view.lately(other, now)).to_string();
     let unit = if usage == "1" { "core hour" } else { "core hours" };
-    Some(format!("{} used {usage} {unit} lately, {you} {own_usage}: {first} in the queue", name(other)))
+    Some(format!(
+        "{} used {usage} {unit} lately, {you} {own_usage}: {first} in the queue",
+        name(other)
+    ))
 }
 
 /// Displays core hours with few digits.

@@ -1,8 +1,9 @@
-//! Backfilling: a task may start on a reserved machine if it ends before the reservation begins, can be preempted for it, or uses only
-//! resources that the reserving task does not need.
+//! Backfilling: a task may start on a reserved machine if it ends before the reservation begins,
+//! can be preempted for it, or uses only resources that the reserving task does not need.
 //!
-//! A task without a time limit passes by its estimate. Two rules limit the harm of wrong estimates. Each user passes with one guess at a
-//! time, and a user whose task has overrun in the way of an overdue job needs a time limit to pass that job again.
+//! A task without a time limit passes by its estimate. Two rules limit the harm of wrong estimates.
+//! Each user passes with one guess at a time, and a user whose task has overrun in the way of an
+//! overdue job needs a time limit to pass that job again.
 
 use super::Planner;
 use super::machines::{ReservedRoom, SiteIndex};
@@ -55,8 +56,9 @@ enum Permit {
 }
 
 impl<'a> Planner<'a> {
-    /// Records in `gap` the running tasks that have passed the reserving job without a time limit. Returns the rest of `spare`: a guess
-    /// that fits there keeps its room, and so is not in the way.
+    /// Records in `gap` the running tasks that have passed the reserving job without a time limit.
+    /// Returns the rest of `spare`: a guess that fits there keeps its room, and so is not in the
+    /// way.
     pub(super) fn note_passers<'r>(
         &mut self,
         gap: &mut Gap<'a>,
@@ -80,15 +82,22 @@ impl<'a> Planner<'a> {
             if estimate.is_guess {
                 gap.guessing.insert(owner);
             }
-            if gap.was_overdue_at(started) && self.cluster.is_overrun(task.job, self.now.since_ms(started)) {
+            if gap.was_overdue_at(started)
+                && self.cluster.is_overrun(task.job, self.now.since_ms(started))
+            {
                 gap.overrunning.insert(owner);
             }
         }
         spare
     }
 
-    /// Returns the best sites for backfilling the task, as many as it needs. They may be reserved or have a drain planned.
-    pub(super) fn backfill_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
+    /// Returns the best sites for backfilling the task, as many as it needs. They may be reserved
+    /// or have a drain planned.
+    pub(super) fn backfill_sites(
+        &mut self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+    ) -> Option<Vec<SiteIndex>> {
         let held = self.order.held(task.record.account, task.owner);
         let fitting = self.machines.fitting(&self.pools[turn.pool], turn, task, held);
         let allowed = fitting.into_iter().filter(|site| self.may_start(task, *site, self.now));
@@ -97,10 +106,17 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the task delays no reservation and no drain if it starts on the site at `start`.
-    pub(super) fn may_start(&self, task: &WaitingTask<'a>, site: SiteIndex, start: Timestamp) -> bool {
-        let ends_by =
-            |drain: Timestamp| task.record.time_limit_ms().is_some_and(|ms| start.plus_ms(ms) <= drain);
-        let mut rooms = self.machines.machine(site).reserved.iter().filter(|room| room.restricts(task, site));
+    pub(super) fn may_start(
+        &self,
+        task: &WaitingTask<'a>,
+        site: SiteIndex,
+        start: Timestamp,
+    ) -> bool {
+        let ends_by = |drain: Timestamp| {
+            task.record.time_limit_ms().is_some_and(|ms| start.plus_ms(ms) <= drain)
+        };
+        let mut rooms =
+            self.machines.machine(site).reserved.iter().filter(|room| room.restricts(task, site));
         (task.is_plain() || self.machines.node(site).drains_at.is_none_or(ends_by))
             && rooms.all(|room| self.permit(task, site, room, start).is_some())
     }
@@ -115,8 +131,9 @@ impl<'a> Planner<'a> {
     ) -> Option<Permit> {
         let reservation = &self.reservations.made[room.reservation];
         let is_in_time = |ms: u64| start.plus_ms(ms) <= reservation.needed_from;
-        // A new task cannot be preempted at once, so it must become preemptible before the reservation starts.
-        // Otherwise a stream of such tasks could delay the reservation for ever.
+        // A new task cannot be preempted at once, so it must become preemptible before the
+        // reservation starts. Otherwise a stream of such tasks could delay the reservation for
+        // ever.
         let gives_way = task.is_preemptible
             && is_in_time(PREEMPTED_AFTER_MS)
             && self.cluster.gives_way(task.record, start, reservation.job);
@@ -124,14 +141,20 @@ impl<'a> Planner<'a> {
             return Some(Permit::Passing);
         }
 
-        let is_spare = room.use_of_spare(self.machines.footprint(task, site, room.site)).fits_in(room.spare);
+        let is_spare =
+            room.use_of_spare(self.machines.footprint(task, site, room.site)).fits_in(room.spare);
         match self.permit_by_estimate(task, room.reservation, start) {
             None | Some(Permit::Guess) if is_spare => Some(Permit::Spare),
             permit => permit,
         }
     }
 
-    fn permit_by_estimate(&self, task: &WaitingTask<'a>, index: usize, start: Timestamp) -> Option<Permit> {
+    fn permit_by_estimate(
+        &self,
+        task: &WaitingTask<'a>,
+        index: usize,
+        start: Timestamp,
+    ) -> Option<Permit> {
         let reservation = &self.reservations.made[index];
         let is_start_promised = reservation.is_overdue && !reservation.is_estimate;
         if is_start_promised || task.record.time_limit_ms().is_some() {
@@ -171,9 +194,9 @@ impl<'a> Planner<'a> {
                 }
                 match self.permit(task, site, &room, self.now) {
                     Some(Permit::Spare) => {
-                        let spare = room
-                            .spare
-                            .minus(room.use_of_spare(self.machines.footprint(task, site, room.site)));
+                        let spare = room.spare.minus(
+                            room.use_of_spare(self.machines.footprint(task, site, room.site)),
+                        );
                         self.machines.machine_mut(site).reserved[index].spare = spare;
                     }
                     Some(Permit::Guess) => {

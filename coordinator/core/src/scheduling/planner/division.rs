@@ -1,5 +1,5 @@
-//! Divides the ranks of a task that can start on no single machine. Each part starts, backfills, preempts and reserves by the same rules
-//! as a task of its size.
+//! Divides the ranks of a task that can start on no single machine. Each part starts, backfills,
+//! preempts and reserves by the same rules as a task of its size.
 
 use super::machines::SiteIndex;
 use super::reservations::Candidate;
@@ -54,7 +54,8 @@ impl<'a> Planner<'a> {
         self.wait(turn, task, verdict)
     }
 
-    /// Divides the task into parts that `fits` accepts; `None` if there is too little room, or the owner would exceed a limit.
+    /// Divides the task into parts that `fits` accepts; `None` if there is too little room, or the
+    /// owner would exceed a limit.
     pub(super) fn divide(
         &self,
         turn: Turn,
@@ -74,17 +75,24 @@ impl<'a> Planner<'a> {
         fits: impl Fn(&WaitingTask<'a>, SiteIndex) -> bool,
     ) -> Option<Division> {
         let view = &self.pools[turn.pool];
-        let room =
-            |site| (site, view.room_for_ranks(task, self.machines.node(site), |part| fits(part, site)));
+        let room = |site| {
+            (site, view.room_for_ranks(task, self.machines.node(site), |part| fits(part, site)))
+        };
         task.ranks?.divide(self.machines.of_pool(turn.pool).map(room))
     }
 
     fn work_of(&self, pool: usize, task: &WaitingTask, division: &Division) -> Work {
-        let on_node = |&(site, ranks): &(SiteIndex, u32)| (self.machines.node(site).record.key, ranks);
+        let on_node =
+            |&(site, ranks): &(SiteIndex, u32)| (self.machines.node(site).record.key, ranks);
         self.pools[pool].parts_work(task, &division.iter().map(on_node).collect::<Vec<_>>())
     }
 
-    fn start_in_parts(&mut self, turn: Turn, task: &WaitingTask<'a>, division: &Division) -> Verdict {
+    fn start_in_parts(
+        &mut self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+        division: &Division,
+    ) -> Verdict {
         if let [(only, _)] = division[..] {
             return self.start(turn, task, &[only]);
         }
@@ -107,8 +115,9 @@ impl<'a> Planner<'a> {
         ranks: &[u32],
     ) {
         let parts = nodes.iter().zip(ranks);
-        let division: Division =
-            parts.filter_map(|(node, ranks)| Some((self.machines.site_of(*node)?, *ranks))).collect();
+        let division: Division = parts
+            .filter_map(|(node, ranks)| Some((self.machines.site_of(*node)?, *ranks)))
+            .collect();
         for &(site, ranks) in &division {
             self.machines.book_claim(site, &task.part(ranks));
         }
@@ -129,8 +138,10 @@ impl<'a> Planner<'a> {
 
         loop {
             let divide_at = |at: Timestamp| {
-                let free: BTreeMap<_, _> =
-                    timelines.iter().map(|(site, timeline)| (*site, timeline.free_at(at))).collect();
+                let free: BTreeMap<_, _> = timelines
+                    .iter()
+                    .map(|(site, timeline)| (*site, timeline.free_at(at)))
+                    .collect();
                 self.divide_without_limits(turn, task, |part, site| {
                     free.get(&site)
                         .is_some_and(|free| part.fits_in(self.machines.node(site), &free.resources))
@@ -139,15 +150,18 @@ impl<'a> Planner<'a> {
             let start = *times.get(times.partition_point(|at| divide_at(*at).is_none()))?;
             let division = divide_at(start)?;
 
-            // Try again without a site on which the task would delay a drain or an earlier reservation.
-            if let Some((site, _)) =
-                division.iter().find(|(site, ranks)| !self.may_start(&task.part(*ranks), *site, start))
+            // Try again without a site on which the task would delay a drain or an earlier
+            // reservation.
+            if let Some((site, _)) = division
+                .iter()
+                .find(|(site, ranks)| !self.may_start(&task.part(*ranks), *site, start))
             {
                 timelines.remove(site);
                 continue;
             }
 
-            let candidate = |(site, ranks)| self.candidate(&task.part(ranks), site, timelines.remove(&site)?);
+            let candidate =
+                |(site, ranks)| self.candidate(&task.part(ranks), site, timelines.remove(&site)?);
             return division.into_iter().map(candidate).collect();
         }
     }

@@ -1,4 +1,5 @@
-//! Tells users when a job will start and why it waits. The answers come from the current plan, which any coordinator can compute.
+//! Tells users when a job will start and why it waits. The answers come from the current plan,
+//! which any coordinator can compute.
 
 use super::{Planner, Purpose, Reservation};
 use crate::state::query::WaitReason;
@@ -35,14 +36,18 @@ impl Forecast {
         self.reservations.iter().any(|reservation| reservation.hosts.contains(&host))
     }
 
-    /// Whether this job has no reservation while another job of the same pool has reserved machines.
+    /// Whether this job has no reservation while another job of the same pool has reserved
+    /// machines.
     pub fn is_behind(&self, cluster: &Cluster, job: &JobRecord) -> bool {
-        let mut others = self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
+        let mut others =
+            self.reservations.iter().filter_map(|reservation| cluster.job(reservation.job));
         self.reservation(job.key).is_none()
-            && others.any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
+            && others
+                .any(|other| (other.account, &other.spec.pool) == (job.account, &job.spec.pool))
     }
 
-    /// Returns the expected end of a task that starts at `started`, and whether the end comes from an estimate instead of a time limit.
+    /// Returns the expected end of a task that starts at `started`, and whether the end comes from
+    /// an estimate instead of a time limit.
     pub fn end_of(
         cluster: &Cluster,
         task: &TaskRecord,
@@ -55,7 +60,8 @@ impl Forecast {
         }
     }
 
-    /// Whether [`Forecast::explain`] can add anything to `reason`. Other reasons are not worth the cost of a plan.
+    /// Whether [`Forecast::explain`] can add anything to `reason`. Other reasons are not worth the
+    /// cost of a plan.
     pub fn explains(reason: &WaitReason) -> bool {
         matches!(
             reason,
@@ -99,7 +105,8 @@ impl Forecast {
         }
     }
 
-    /// Names each overdue job of the account that waits for a task without a time limit, and that task's job.
+    /// Names each overdue job of the account that waits for a task without a time limit, and that
+    /// task's job.
     pub fn held_up(cluster: &Cluster, account: AccountId, now: Timestamp) -> Vec<String> {
         let mut people = cluster
             .planned_pools()
@@ -118,7 +125,11 @@ impl Forecast {
             ))
         };
         let reservations = Forecast::of(cluster, now).reservations;
-        reservations.iter().filter(|reservation| reservation.is_overdue).filter_map(describe).collect()
+        reservations
+            .iter()
+            .filter(|reservation| reservation.is_overdue)
+            .filter_map(describe)
+            .collect()
     }
 
     /// Explains why resources in the job's pool are reserved.
@@ -131,7 +142,10 @@ impl Forecast {
             .iter()
             .filter(|reservation| reservation.hosts.iter().any(|host| hosts.contains(host)));
         let reserved = reserved.filter_map(|reservation| {
-            let from = reservation.start.map(|start| format!(" from {}", minute(start))).unwrap_or_default();
+            let from = reservation
+                .start
+                .map(|start| format!(" from {}", minute(start)))
+                .unwrap_or_default();
             Some(format!(
                 "{} reserved for {}{from}",
                 are(cluster, &reservation.hosts),
@@ -162,10 +176,14 @@ impl Reservation {
         match (self.start, after) {
             (None, Some(after)) => format!("{kept}, behind {after}, which has no time limit"),
             (Some(start), Some(after)) if self.is_estimate => {
-                format!("{kept} and may be free by {}, when {after} is estimated to end", minute(start))
+                format!(
+                    "{kept} and may be free by {}, when {after} is estimated to end",
+                    minute(start)
+                )
             }
             (Some(start), Some(after)) => format!(
-                "{kept} and will be free by {}, when {after} has to end, unless a job comes before it",
+                "{kept} and will be free by {}, when {after} has to end, unless a job comes \
+                 before it",
                 minute(start)
             ),
             (_, None) => kept,
@@ -173,7 +191,8 @@ impl Reservation {
     }
 }
 
-/// Explains the pool's rule, if the job's next task fits only into cores that are kept for free GPUs.
+/// Explains the pool's rule, if the job's next task fits only into cores that are kept for free
+/// GPUs.
 fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     let view = cluster.pool_ready(cluster.pool_by_id(record.account, &record.spec.pool)?.key)?;
@@ -198,8 +217,11 @@ fn kept_cores(cluster: &Cluster, job: JobKey) -> Option<String> {
 
 /// Formats host names with the matching verb: "gpu2 is", or "n1, n2 are".
 fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
-    let names: Vec<&str> =
-        hosts.iter().take(NAMED_MAX).filter_map(|host| Some(cluster.host(*host)?.name.as_str())).collect();
+    let names: Vec<&str> = hosts
+        .iter()
+        .take(NAMED_MAX)
+        .filter_map(|host| Some(cluster.host(*host)?.name.as_str()))
+        .collect();
     match hosts.len() {
         1 => format!("{} is", names.concat()),
         2..=NAMED_MAX => format!("{} are", names.join(", ")),
@@ -207,7 +229,8 @@ fn are(cluster: &Cluster, hosts: &[HostKey]) -> String {
     }
 }
 
-/// Returns how a message for the owner of `reader` refers to `job`. Jobs of other accounts are not identified.
+/// Returns how a message for the owner of `reader` refers to `job`. Jobs of other accounts are not
+/// identified.
 fn name(reader: &JobRecord, cluster: &Cluster, job: JobKey) -> Option<String> {
     let record = cluster.job(job)?;
     Some(match cluster.owner(job) {

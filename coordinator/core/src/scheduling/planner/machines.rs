@@ -1,6 +1,8 @@
-//! Tracks the free resources of each machine during one plan, and finds the machine that fits a task best.
+//! Tracks the free resources of each machine during one plan, and finds the machine that fits a
+//! task best.
 //!
-//! A *site* is a node of a pool. Sites of several pools share a machine, and draw on the same free resources.
+//! A *site* is a node of a pool. Sites of several pools share a machine, and draw on the same free
+//! resources.
 
 use super::LocalView;
 use crate::scheduling::footprint::Footprint;
@@ -21,7 +23,8 @@ struct Site<'a> {
     free_slots: u32,
     /// False in a pool of machines, where the claims of cores stand for the slots.
     counts_slots: bool,
-    /// Whether a plain task that is ahead in the order takes the next free slot, so that no later task can count on this node.
+    /// Whether a plain task that is ahead in the order takes the next free slot, so that no later
+    /// task can count on this node.
     is_promised: bool,
 }
 
@@ -44,7 +47,8 @@ pub(super) struct ReservedRoom {
     pub spare: Footprint,
     /// The site on which the reserving task will start.
     pub site: SiteIndex,
-    /// Whether the reserving task needs several slots. If it needs one, it gets the next by its place in the order.
+    /// Whether the reserving task needs several slots. If it needs one, it gets the next by its
+    /// place in the order.
     pub collects_slots: bool,
     /// The cores that the reserving task leaves for each spare GPU. They are not part of `spare`.
     pub cores_per_gpu: u32,
@@ -58,13 +62,15 @@ impl ReservedRoom {
         footprint
     }
 
-    /// Whether the task could delay the reservation by starting on `site`, which is on the same machine.
+    /// Whether the task could delay the reservation by starting on `site`, which is on the same
+    /// machine.
     pub fn restricts(&self, task: &WaitingTask, site: SiteIndex) -> bool {
         !task.is_plain() || (self.collects_slots && self.site == site)
     }
 }
 
-/// Sort key for how well a site (a node) fits a task; lower is better. Fields are compared in order.
+/// Sort key for how well a site (a node) fits a task; lower is better. Fields are compared in
+/// order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Whether the machine is reserved, or has a drain planned.
@@ -78,8 +84,8 @@ struct Rank {
     strands_gpus: bool,
     /// The node's position in the task's data locality ranking.
     distance: usize,
-    /// Best-fit key. In a pool with one node per machine: total GPUs, then the remaining GPUs, cores and memory. In other pools the key
-    /// follows the pool's `FillType` setting.
+    /// Best-fit key. In a pool with one node per machine: total GPUs, then the remaining GPUs,
+    /// cores and memory. In other pools the key follows the pool's `FillType` setting.
     fit: [u64; 4],
     site: SiteIndex,
 }
@@ -87,7 +93,8 @@ struct Rank {
 /// The minimum free memory that a machine needs for its free GPUs to count as usable.
 const MEMORY_FOR_GPU_MIB: u64 = 4_096;
 
-/// The sites that fit tasks with identical requirements, best first. An entry may be stale, so it is rechecked before use.
+/// The sites that fit tasks with identical requirements, best first. An entry may be stale, so it
+/// is rechecked before use.
 type Ranking = BinaryHeap<Reverse<Rank>>;
 
 #[derive(Default)]
@@ -95,7 +102,8 @@ pub(super) struct Machines<'a> {
     sites: Vec<Site<'a>>,
     by_node: BTreeMap<NodeKey, SiteIndex>,
     machines: Vec<Machine<'a>>,
-    /// For each pool: all its sites (nodes), and the sites that had free resources when the plan began.
+    /// For each pool: all its sites (nodes), and the sites that had free resources when the plan
+    /// began.
     pools: Vec<(std::ops::Range<SiteIndex>, Vec<SiteIndex>)>,
     has_sized_pool: bool,
     rankings: BTreeMap<(ShapeKey, u16, u16), Ranking>,
@@ -142,7 +150,8 @@ impl<'a> Machines<'a> {
         all
     }
 
-    /// Whether planning is worthwhile. Always true with a pool of an Azure VM size, whose dispatcher must learn which jobs lack slots.
+    /// Whether planning is worthwhile. Always true with a pool of an Azure VM size, whose
+    /// dispatcher must learn which jobs lack slots.
     pub fn has_room(&self) -> bool {
         self.has_sized_pool || self.pools.iter().any(|(_, open)| !open.is_empty())
     }
@@ -169,15 +178,21 @@ impl<'a> Machines<'a> {
         Footprint { resources: node.has, slots: node.record.slots.into() }
     }
 
-    /// The part of the [capacity](Machines::capacity) of the site `of` that the task takes if it runs on `site`, on the same machine.
+    /// The part of the [capacity](Machines::capacity) of the site `of` that the task takes if it
+    /// runs on `site`, on the same machine.
     pub fn footprint(&self, task: &WaitingTask, site: SiteIndex, of: SiteIndex) -> Footprint {
         let Site { node, counts_slots, .. } = &self.sites[site];
-        let slots = if *counts_slots && site == of { task.needs.slots(node.record.slots) } else { 0 };
+        let slots =
+            if *counts_slots && site == of { task.needs.slots(node.record.slots) } else { 0 };
         Footprint { resources: task.claim(node), slots: slots.into() }
     }
 
     /// The tasks that hold a part of the site's capacity, including those that this plan has added.
-    pub fn holders(&self, cluster: &'a Cluster, site: SiteIndex) -> Vec<(&'a TaskRecord, Footprint)> {
+    pub fn holders(
+        &self,
+        cluster: &'a Cluster,
+        site: SiteIndex,
+    ) -> Vec<(&'a TaskRecord, Footprint)> {
         let mut slots = BTreeMap::new();
         if self.sites[site].counts_slots {
             let attempts = cluster.attempts_on(self.node(site).record.key);
@@ -187,7 +202,10 @@ impl<'a> Machines<'a> {
         let machine = self.machine(site);
         let mut holders = Vec::new();
         for (task, resources) in cluster.claims_on_machine(machine.host) {
-            holders.push((task, Footprint { resources, slots: slots.remove(&task.key).unwrap_or(0).into() }));
+            holders.push((
+                task,
+                Footprint { resources, slots: slots.remove(&task.key).unwrap_or(0).into() },
+            ));
         }
         for (plain, slots) in slots {
             holders.extend(cluster.task(plain).map(|task| (task, Footprint::of_slots(slots))));
@@ -205,7 +223,8 @@ impl<'a> Machines<'a> {
         machine.taken = machine.taken.minus(&freed.resources);
     }
 
-    /// Notes that a waiting plain task takes the next slot that comes free, if one slot is enough for it.
+    /// Notes that a waiting plain task takes the next slot that comes free, if one slot is enough
+    /// for it.
     pub fn promise_next_slots(&mut self, view: &ReadyPool, pool: usize, task: &WaitingTask) {
         if task.needs.slots > 1 || task.needs.is_alone {
             return;
@@ -232,7 +251,8 @@ impl<'a> Machines<'a> {
         self.sites[site].free_slots > 0 && task.fits_in(self.node(site), &self.free(site))
     }
 
-    /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may start the task there.
+    /// Whether the site's machine is reserved or has a drain planned, so that only backfilling may
+    /// start the task there.
     pub fn is_restricted(&self, site: SiteIndex, task: &WaitingTask) -> bool {
         self.machine(site).reserved.iter().any(|room| room.restricts(task, site))
             || (self.node(site).drains_at.is_some() && !task.is_plain())
@@ -248,7 +268,8 @@ impl<'a> Machines<'a> {
         self.pools[pool].0.clone().filter(move |site| view.suits(task, self.node(*site)))
     }
 
-    /// Whether the task could start on idle machines: the machines are large enough, and the limits of the task's owner allow the start.
+    /// Whether the task could start on idle machines: the machines are large enough, and the limits
+    /// of the task's owner allow the start.
     pub fn could_start(
         &self,
         view: &ReadyPool,
@@ -256,8 +277,12 @@ impl<'a> Machines<'a> {
         task: &WaitingTask,
         held: &HeldResources,
     ) -> bool {
-        let is_allowed = |site: &SiteIndex| view.allows_task(task, self.node(*site).record.key, held);
-        self.suitable(view, pool, task).filter(is_allowed).nth(usize::from(task.machines) - 1).is_some()
+        let is_allowed =
+            |site: &SiteIndex| view.allows_task(task, self.node(*site).record.key, held);
+        self.suitable(view, pool, task)
+            .filter(is_allowed)
+            .nth(usize::from(task.machines) - 1)
+            .is_some()
     }
 
     fn has_resources(
@@ -273,7 +298,8 @@ impl<'a> Machines<'a> {
             && view.allows_task(task, node.record.key, held)
     }
 
-    /// Ranks a site for a task, ignoring the task's node preferences; `None` if the task does not fit there now.
+    /// Ranks a site for a task, ignoring the task's node preferences; `None` if the task does not
+    /// fit there now.
     fn rank(
         &self,
         view: &ReadyPool,
@@ -291,8 +317,11 @@ impl<'a> Machines<'a> {
         let spec = &view.pool.spec;
         let left = self.free(site).minus(&claim);
         let wastes_gpu_machine = spec.follows_machines && claim.gpus == 0 && node.has.gpus > 0;
-        let for_gpus =
-            Resources { cores: left.gpus, memory_mib: u64::from(left.gpus) * MEMORY_FOR_GPU_MIB, gpus: 0 };
+        let for_gpus = Resources {
+            cores: left.gpus,
+            memory_mib: u64::from(left.gpus) * MEMORY_FOR_GPU_MIB,
+            gpus: 0,
+        };
         Some(Rank {
             is_restricted: self.is_restricted(site, task),
             is_unwished: true,
@@ -311,8 +340,8 @@ impl<'a> Machines<'a> {
         })
     }
 
-    /// Calls `read` with the site ranking for this task. Tasks with identical requirements share a cached ranking, so
-    /// each checks few sites.
+    /// Calls `read` with the site ranking for this task. Tasks with identical requirements share a
+    /// cached ranking, so each checks few sites.
     fn with_ranking<T>(
         &mut self,
         view: &ReadyPool,
@@ -335,8 +364,8 @@ impl<'a> Machines<'a> {
         result
     }
 
-    /// Returns the sites (nodes) on which the task fits best now, as many as the task needs. `near` lists the nodes
-    /// that hold most of the task's input.
+    /// Returns the sites (nodes) on which the task fits best now, as many as the task needs. `near`
+    /// lists the nodes that hold most of the task's input.
     pub fn best(
         &mut self,
         view: &ReadyPool,
@@ -367,9 +396,12 @@ impl<'a> Machines<'a> {
                     .filter(|site| self.pools[turn.pool].0.contains(site))
                     .and_then(|site| self.rank(view, site, task, held))
             };
-            let wished = task.record.wish().and_then(rank).map(|rank| Rank { is_unwished: false, ..rank });
-            let near =
-                near.iter().zip(0..).filter_map(|(node, distance)| Some(Rank { distance, ..rank(*node)? }));
+            let wished =
+                task.record.wish().and_then(rank).map(|rank| Rank { is_unwished: false, ..rank });
+            let near = near
+                .iter()
+                .zip(0..)
+                .filter_map(|(node, distance)| Some(Rank { distance, ..rank(*node)? }));
             *only = near.chain(wished).fold(*only, Rank::min);
         }
         (best.len() == needs).then(|| best.into_iter().map(|rank| rank.site).collect())
@@ -384,8 +416,10 @@ impl<'a> Machines<'a> {
         held: &HeldResources,
     ) -> Vec<SiteIndex> {
         self.with_ranking(view, turn, task, held, |machines, ranking| {
-            let mut ranks: Vec<Rank> =
-                ranking.drain().filter_map(|old| machines.rank(view, old.0.site, task, held)).collect();
+            let mut ranks: Vec<Rank> = ranking
+                .drain()
+                .filter_map(|old| machines.rank(view, old.0.site, task, held))
+                .collect();
             ranks.sort_unstable();
             ranking.extend(ranks.iter().copied().map(Reverse));
             ranks.into_iter().map(|rank| rank.site).collect()

@@ -1,4 +1,5 @@
-//! Preempts running tasks for a task that fits nowhere. `scheduling::victims` chooses them on each machine.
+//! Preempts running tasks for a task that fits nowhere. `scheduling::victims` chooses them on each
+//! machine.
 
 use super::Planner;
 use super::division::Division;
@@ -10,7 +11,8 @@ use crate::state::planning::WaitingTask;
 use lote_types::model::{AttemptRef, HostKey, JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all claims on the suitable machines.
+/// Maximum number of waiting tasks for which one plan seeks tasks to preempt. Each search reads all
+/// claims on the suitable machines.
 const LOOKS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -31,17 +33,24 @@ struct SiteClearing {
 }
 
 impl<'a> Planner<'a> {
-    /// Chooses victims on as many sites as the task needs, and returns these sites; `None` if too few tasks can be preempted.
-    pub(super) fn clear_sites(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Vec<SiteIndex>> {
+    /// Chooses victims on as many sites as the task needs, and returns these sites; `None` if too
+    /// few tasks can be preempted.
+    pub(super) fn clear_sites(
+        &mut self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+    ) -> Option<Vec<SiteIndex>> {
         self.victims.looks += 1;
         if self.victims.looks > LOOKS_MAX {
             return None;
         }
 
         let sites = self.machines.suitable(&self.pools[turn.pool], turn.pool, task);
-        let sites =
-            sites.filter(|site| !self.machines.is_promised(*site) && self.may_start(task, *site, self.now));
-        let mut found: Vec<SiteClearing> = sites.filter_map(|site| self.clearing(task, site)).collect();
+        let sites = sites.filter(|site| {
+            !self.machines.is_promised(*site) && self.may_start(task, *site, self.now)
+        });
+        let mut found: Vec<SiteClearing> =
+            sites.filter_map(|site| self.clearing(task, site)).collect();
         found.sort_by_key(|found| found.clearing.harm());
         let best = found.get(..task.machines.into())?;
 
@@ -49,8 +58,13 @@ impl<'a> Planner<'a> {
         Some(best.iter().map(|found| found.site).collect())
     }
 
-    /// Like [`Planner::clear_sites`], for a task that may be divided. The parts take all free room first, so that few tasks are preempted.
-    pub(super) fn clear_for_parts(&mut self, turn: Turn, task: &WaitingTask<'a>) -> Option<Division> {
+    /// Like [`Planner::clear_sites`], for a task that may be divided. The parts take all free room
+    /// first, so that few tasks are preempted.
+    pub(super) fn clear_for_parts(
+        &mut self,
+        turn: Turn,
+        task: &WaitingTask<'a>,
+    ) -> Option<Division> {
         self.victims.looks += 1;
         if self.victims.looks > LOOKS_MAX {
             return None;
@@ -62,7 +76,8 @@ impl<'a> Planner<'a> {
         let view = &self.pools[turn.pool];
         let room = |site, may_preempt: bool| {
             view.room_for_ranks(task, self.machines.node(site), |part| {
-                clearing(part, site).is_some_and(|found| may_preempt || found.clearing.victims.is_empty())
+                clearing(part, site)
+                    .is_some_and(|found| may_preempt || found.clearing.victims.is_empty())
             })
         };
 
@@ -81,8 +96,8 @@ impl<'a> Planner<'a> {
             part.claim(node).fit_in(&task.part(rooms[&site]).claim(node)) && rooms[&site] > 0
         });
         // That may need more machines than the task is allowed.
-        let division =
-            sparing.or_else(|| self.divide(turn, task, |part, site| clearing(part, site).is_some()))?;
+        let division = sparing
+            .or_else(|| self.divide(turn, task, |part, site| clearing(part, site).is_some()))?;
 
         let found: Option<Vec<_>> =
             division.iter().map(|(site, ranks)| clearing(&task.part(*ranks), *site)).collect();
@@ -132,7 +147,8 @@ impl<'a> Planner<'a> {
         loop {
             let clearing = occupancy.clearing(needs, |_| true)?;
             // The victims' GPUs may keep cores from the task.
-            let needs_then = self.needs_free(task, site, capacity.minus(taken.minus(clearing.freed)));
+            let needs_then =
+                self.needs_free(task, site, capacity.minus(taken.minus(clearing.freed)));
             if needs_then.fits_in(needs) {
                 return Some(SiteClearing { site, clearing, leaving });
             }

@@ -1,8 +1,8 @@
-//! Reservations: a task that fits nowhere reserves the machines on which it can start soonest. `backfill` says which other tasks may still
-//! start there.
+//! Reservations: a task that fits nowhere reserves the machines on which it can start soonest.
+//! `backfill` says which other tasks may still start there.
 //!
-//! End times come from time limits, or from estimates for tasks without a limit. An overdue job relies on time limits alone if they are
-//! enough to give it a start.
+//! End times come from time limits, or from estimates for tasks without a limit. An overdue job
+//! relies on time limits alone if they are enough to give it a start.
 
 use super::Planner;
 use super::backfill::Gap;
@@ -33,7 +33,8 @@ pub struct Reservation {
     pub hosts: Vec<HostKey>,
     /// The task's claim on each of `hosts`.
     pub claims: Vec<Resources>,
-    /// When all reserved machines have room; `None` if nothing is known about the end of a task in the way.
+    /// When all reserved machines have room; `None` if nothing is known about the end of a task in
+    /// the way.
     pub start: Option<Timestamp>,
     /// The time by which backfilled tasks must end: `start`, or else an assumption.
     pub needed_from: Timestamp,
@@ -69,9 +70,11 @@ impl<'a> Reservations<'a> {
     }
 
     fn has_one_for(&self, task: &WaitingTask) -> bool {
-        let is_own =
-            |maker: &&WaitingTask| (maker.record.account, maker.owner) == (task.record.account, task.owner);
-        self.made.len() < RESERVATIONS_MAX && self.makers.iter().filter(is_own).count() < OF_USER_MAX
+        let is_own = |maker: &&WaitingTask| {
+            (maker.record.account, maker.owner) == (task.record.account, task.owner)
+        };
+        self.made.len() < RESERVATIONS_MAX
+            && self.makers.iter().filter(is_own).count() < OF_USER_MAX
     }
 }
 
@@ -105,13 +108,18 @@ impl<'a> Planner<'a> {
         }
 
         let openings = chosen.iter().map(|candidate| candidate.opening);
-        let least_certain = openings.min_by_key(|opening| Reverse(opening.certainty)).unwrap_or(last);
+        let least_certain =
+            openings.min_by_key(|opening| Reverse(opening.certainty)).unwrap_or(last);
         let nodes = || chosen.iter().map(|candidate| self.machines.node(candidate.site));
         let reservation = Reservation {
             job: turn.job,
             task: task.record.key,
             hosts: nodes().map(|node| node.record.host).collect(),
-            claims: chosen.iter().zip(nodes()).map(|(candidate, node)| candidate.part.claim(node)).collect(),
+            claims: chosen
+                .iter()
+                .zip(nodes())
+                .map(|(candidate, node)| candidate.part.claim(node))
+                .collect(),
             start: (least_certain.certainty < Certainty::Assumption).then_some(last.at),
             needed_from: last.at,
             is_estimate: least_certain.certainty > Certainty::Bound,
@@ -124,7 +132,8 @@ impl<'a> Planner<'a> {
         for Candidate { part, site, timeline, .. } in chosen {
             let free = timeline.free_at(last.at);
             let needs = self.needs_free(&part, site, free);
-            let spare = self.note_passers(&mut gap, timeline.releases_until(last.at), free.minus(needs));
+            let spare =
+                self.note_passers(&mut gap, timeline.releases_until(last.at), free.minus(needs));
             let collects_slots = needs.slots > 1;
             if collects_slots {
                 self.plan.reserved_nodes.insert(self.machines.node(site).record.key);
@@ -156,7 +165,8 @@ impl<'a> Planner<'a> {
             return None;
         }
 
-        let timelines: Vec<_> = sites.into_iter().map(|site| (site, self.timeline(turn, site))).collect();
+        let timelines: Vec<_> =
+            sites.into_iter().map(|site| (site, self.timeline(turn, site))).collect();
         if task.ranks.is_some() {
             return self.choose_parts(turn, task, timelines);
         }
@@ -164,9 +174,9 @@ impl<'a> Planner<'a> {
         let mut candidates = Vec::new();
         if turn.is_overdue() {
             candidates.extend(
-                timelines
-                    .iter()
-                    .filter_map(|(site, timeline)| self.candidate(task, *site, timeline.by_limits())),
+                timelines.iter().filter_map(|(site, timeline)| {
+                    self.candidate(task, *site, timeline.by_limits())
+                }),
             );
         }
         if candidates.len() < needs {
@@ -179,8 +189,8 @@ impl<'a> Planner<'a> {
         candidates.sort_by_key(|candidate| candidate.opening.at);
         let start = candidates.get(needs - 1)?.opening.at;
         candidates.retain(|candidate| candidate.opening.at <= start);
-        // Among the machines that are free in time, reserve the ones that become free last and are smallest. The others
-        // can run more tasks until then.
+        // Among the machines that are free in time, reserve the ones that become free last and are
+        // smallest. The others can run more tasks until then.
         candidates.sort_by_key(|candidate| {
             let has = self.machines.node(candidate.site).has;
             (Reverse(candidate.opening.at), has.gpus, has.cores, has.memory_mib)
@@ -197,8 +207,11 @@ impl<'a> Planner<'a> {
         timelines: Vec<(SiteIndex, Timeline)>,
     ) -> Option<Vec<Candidate<'a>>> {
         let by_limits = timelines.iter().map(|(site, timeline)| (*site, timeline.by_limits()));
-        let promised =
-            if turn.is_overdue() { self.soonest_parts(turn, task, by_limits.collect()) } else { None };
+        let promised = if turn.is_overdue() {
+            self.soonest_parts(turn, task, by_limits.collect())
+        } else {
+            None
+        };
 
         let mut parts =
             promised.or_else(|| self.soonest_parts(turn, task, timelines.into_iter().collect()))?;
@@ -206,21 +219,23 @@ impl<'a> Planner<'a> {
         Some(parts)
     }
 
-    /// A machine has one reservation, because more would leave little to backfill. But a job that waits a week for the GPUs does not keep an
-    /// overdue job from reserving the cores.
+    /// A machine has one reservation, because more would leave little to backfill. But a job that
+    /// waits a week for the GPUs does not keep an overdue job from reserving the cores.
     fn may_reserve(&self, turn: Turn, task: &WaitingTask, site: SiteIndex) -> bool {
         let has_gpus = |task: &WaitingTask| task.claim(self.machines.node(site)).gpus > 0;
         let is_open = match &self.machines.machine(site).reserved[..] {
             [] => true,
             [first] => {
-                turn.is_overdue() && has_gpus(&self.reservations.makers[first.reservation]) != has_gpus(task)
+                turn.is_overdue()
+                    && has_gpus(&self.reservations.makers[first.reservation]) != has_gpus(task)
             }
             _ => false,
         };
         is_open && !self.machines.is_promised(site)
     }
 
-    /// Works out when the task could start on a site; `None` if it would then delay a drain or an earlier reservation.
+    /// Works out when the task could start on a site; `None` if it would then delay a drain or an
+    /// earlier reservation.
     pub(super) fn candidate(
         &self,
         task: &WaitingTask<'a>,
@@ -245,17 +260,23 @@ impl<'a> Planner<'a> {
     }
 
     /// How much of a site must be free for the task, at a time when `free` is.
-    pub(super) fn needs_free(&self, task: &WaitingTask, site: SiteIndex, free: Footprint) -> Footprint {
+    pub(super) fn needs_free(
+        &self,
+        task: &WaitingTask,
+        site: SiteIndex,
+        free: Footprint,
+    ) -> Footprint {
         let resources = task.needs_free(self.machines.node(site), free.resources.gpus);
         Footprint { resources, ..self.machines.footprint(task, site, site) }
     }
 
     fn timeline(&mut self, waiter: Turn, site: SiteIndex) -> Timeline {
         let capacity = self.machines.capacity(site);
-        let releases = self.machines.holders(self.cluster, site).into_iter().map(|(holder, holds)| {
-            let (at, certainty) = self.end_of(holder, waiter);
-            Release { at, certainty, task: holder.key, holds }
-        });
+        let releases =
+            self.machines.holders(self.cluster, site).into_iter().map(|(holder, holds)| {
+                let (at, certainty) = self.end_of(holder, waiter);
+                Release { at, certainty, task: holder.key, holds }
+            });
         Timeline::new(capacity, releases.collect())
     }
 
@@ -266,8 +287,8 @@ impl<'a> Planner<'a> {
             return (self.now, Certainty::Bound);
         }
 
-        // A task that is about to start ends before an equal task that starts after it. Otherwise each task of a sweep would let the next
-        // one backfill.
+        // A task that is about to start ends before an equal task that starts after it. Otherwise
+        // each task of a sweep would let the next one backfill.
         let started = holder.running_since().unwrap_or(Timestamp(self.now.0.saturating_sub(1)));
         let by_limit = holder.time_limit_ms().map(|ms| started.plus_ms(ms));
         let gives_way =
@@ -295,6 +316,10 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn estimate(&mut self, job: JobKey) -> Estimate {
-        *self.reservations.estimates.entry(job).or_insert_with(|| self.cluster.estimate(job, self.now))
+        *self
+            .reservations
+            .estimates
+            .entry(job)
+            .or_insert_with(|| self.cluster.estimate(job, self.now))
     }
 }

@@ -7,7 +7,8 @@ use lote_types::model::{JobKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 
-/// Maximum number of tasks of one job that a plan skips one by one, because they need more than the job's other tasks.
+/// Maximum number of tasks of one job that a plan skips one by one, because they need more than the
+/// job's other tasks.
 const PASSED_MAX: usize = 64;
 
 /// Ready tasks of one job that need the same number of slots, or its multi-node tasks.
@@ -56,19 +57,26 @@ pub(super) struct ReadyTasks<'a> {
 
 impl<'a> ReadyTasks<'a> {
     /// The job's oldest task that this plan has neither started nor skipped.
-    pub fn next(&mut self, cluster: &Cluster, view: &ReadyPool<'a>, job: JobKey) -> Option<WaitingTask<'a>> {
+    pub fn next(
+        &mut self,
+        cluster: &Cluster,
+        view: &ReadyPool<'a>,
+        job: JobKey,
+    ) -> Option<WaitingTask<'a>> {
         if self.taken.is_at_parallel_limit(view, job) {
             return None;
         }
         let tasks = self.jobs.entry(job).or_insert_with(|| {
-            let mut lines: Vec<_> = view.tasks(job).map(|(_, tasks)| TaskLine::new(tasks.iter())).collect();
+            let mut lines: Vec<_> =
+                view.tasks(job).map(|(_, tasks)| TaskLine::new(tasks.iter())).collect();
             lines.extend(view.manager(job).map(|(task, _)| TaskLine::new(std::iter::once(task))));
             if view.gangs(job).next().is_some() {
                 lines.push(TaskLine::new(view.gangs(job)));
             }
             JobTasks { lines, passed: 0 }
         });
-        let oldest = tasks.lines.iter_mut().filter_map(|line| self.taken.first(cluster, line)).min()?;
+        let oldest =
+            tasks.lines.iter_mut().filter_map(|line| self.taken.first(cluster, line)).min()?;
         view.waiting_task(oldest)
     }
 

@@ -40,8 +40,9 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
     lab.submit("large", Ask::of("ben", size(1, 4)).limit(1));
     assert_eq!(
         lab.why("large"),
-        "needs 1 core, 4 GPUs; the machine with most of it has 0 GPUs free. m0 is reserved for it and will be free by \
-         2023-11-14 22:23 UTC, when anna's job `d` has to end, unless a job comes before it"
+        "needs 1 core, 4 GPUs; the machine with most of it has 0 GPUs free. m0 is reserved for it \
+         and will be free by 2023-11-14 22:23 UTC, when anna's job `d` has to end, unless a job \
+         comes before it"
     );
     lab.pass(6);
     assert!(
@@ -58,7 +59,13 @@ fn a_large_job_starts_when_the_tasks_before_it_reach_their_limits() {
 fn reserved_room_goes_to_a_task_that_ends_in_time_and_spare_room_to_any() {
     let mut lab = Lab::new(&[size(10, 0)]);
     lab.submit("running", Ask::of("anna", size(6, 0)).limit(60).runs(60));
-    let jobs = [("large", 8, 60), ("long", 3, 61), ("fitting", 3, 60), ("short", 3, 10), ("spare", 1, 600)];
+    let jobs = [
+        ("large", 8, 60),
+        ("long", 3, 61),
+        ("fitting", 3, 60),
+        ("short", 3, 10),
+        ("spare", 1, 600),
+    ];
     for (id, cores, limit) in jobs {
         lab.add(id, Ask::of("ben", size(cores, 0)).limit(limit).runs(limit));
     }
@@ -130,7 +137,8 @@ fn a_heavy_user_s_large_job_starts_once_it_is_overdue_even_across_a_failover() {
     lab.pass(60);
     lab.fail_over();
     lab.pass(80);
-    // Ben's sweep is older, and is overdue once none of its tasks runs. So one more of them starts before `large`.
+    // Ben's sweep is older, and is overdue once none of its tasks runs. So one more of them starts
+    // before `large`.
     assert_eq!(lab.starts("large"), [6_140]);
 }
 
@@ -165,7 +173,10 @@ fn an_overdue_job_keeps_the_share_that_it_needs() {
     lab.pass(13);
     assert_eq!(lab.starts("large"), [12]);
     lab.submit("never", Ask::of("ben", size(1, 4)));
-    assert_eq!(lab.why("never"), "needs 4 of `gpus`, and one person may have at most 2 (`lote limit list`)");
+    assert_eq!(
+        lab.why("never"),
+        "needs 4 of `gpus`, and one person may have at most 2 (`lote limit list`)"
+    );
 }
 
 #[test]
@@ -178,11 +189,14 @@ fn memory_is_charged_in_cores_and_can_be_limited() {
     lab.pass(60);
     assert_eq!(
         lab.why("memory"),
-        "needs 31.3 GiB of `memory`; anna has 31.3 GiB, and one person may have at most 40 GiB (`lote limit list`)"
+        "needs 31.3 GiB of `memory`; anna has 31.3 GiB, and one person may have at most 40 GiB \
+         (`lote limit list`)"
     );
     let people = lab.w.cluster.people(ACCOUNT, lab.w.now);
-    let told: Vec<_> =
-        people.iter().map(|usage| (usage.has.millicores, usage.used.div_ceil(3_600_000_000))).collect();
+    let told: Vec<_> = people
+        .iter()
+        .map(|usage| (usage.has.millicores, usage.used.div_ceil(3_600_000_000)))
+        .collect();
     assert_eq!(
         told,
         [(4_000, 4), (1_000, 8)],
@@ -233,14 +247,15 @@ fn a_job_on_several_machines_shares_them_and_reserves_those_that_are_free_last()
     lab.submit("beside", Ask::of("anna", size(2, 1)).machines(2).limit(20).runs(20));
     assert_eq!((lab.hosts("pair"), lab.hosts("beside")), (vec!["m0", "m1"], vec!["m0", "m1"]));
     lab.submit("whole", Ask::of("ben", size(4, 2)).machines(2).limit(5));
-    assert!(
-        lab.why("whole").starts_with(
-            "needs 2 machines at the same time; machines with room for it: 1. m0, m1 are reserved"
-        )
-    );
+    assert!(lab.why("whole").starts_with(
+        "needs 2 machines at the same time; machines with room for it: 1. m0, m1 are reserved"
+    ));
     lab.submit("long", Ask::of("carl", size(4, 0)).limit(600).runs(600));
     lab.submit("many", Ask::of("carl", size(1, 0)).machines(4));
-    assert_eq!(lab.why("many"), "needs 4 nodes at the same time, its pool has 3 that could take it");
+    assert_eq!(
+        lab.why("many"),
+        "needs 4 nodes at the same time, its pool has 3 that could take it"
+    );
     lab.check();
     lab.pass(20);
     assert_eq!((lab.starts("long"), lab.starts("whole")), (vec![0], vec![20]));
@@ -249,9 +264,15 @@ fn a_job_on_several_machines_shares_them_and_reserves_those_that_are_free_last()
 #[test]
 fn tasks_give_way_by_the_resources_that_they_free() {
     let mut lab = Lab::new(&[size(8, 2)]);
-    lab.submit("gpu", Ask::of("anna", size(1, 1)).tasks(2).runs(600).priority(-1).allows_preemption());
+    lab.submit(
+        "gpu",
+        Ask::of("anna", size(1, 1)).tasks(2).runs(600).priority(-1).allows_preemption(),
+    );
     lab.pass(1);
-    lab.submit("cpu", Ask::of("anna", size(1, 0)).tasks(2).runs(600).priority(-1).allows_preemption());
+    lab.submit(
+        "cpu",
+        Ask::of("anna", size(1, 0)).tasks(2).runs(600).priority(-1).allows_preemption(),
+    );
     lab.submit("equal", Ask::of("ben", size(1, 1)).priority(-1));
     lab.pass(1);
     assert_eq!(lab.preempted, [""; 0]);
@@ -282,7 +303,11 @@ fn only_what_ends_before_a_drain_starts_on_the_machine() {
         lab.submit(id, Ask { limit, ..Ask::of("anna", size(1, 0)) });
     }
     assert_eq!(["none", "hour", "longer"].map(|id| lab.starts(id).len()), [0, 1, 0]);
-    assert!(lab.why("none").contains("m0 is drained at 2023-11-14 23:14 UTC"), "{}", lab.why("none"));
+    assert!(
+        lab.why("none").contains("m0 is drained at 2023-11-14 23:14 UTC"),
+        "{}",
+        lab.why("none")
+    );
     lab.fail_over();
     lab.pass(60);
     let host = lab.w.cluster.host_by_peer("peer-m0").unwrap().key;
@@ -306,10 +331,14 @@ fn a_pool_gives_new_jobs_its_time_limit_and_memory() {
     });
     lab.submit("plain", Ask::of("anna", size(2, 0)));
     assert_eq!(lab.w.task_named("plain", "0").constraints.max_wall_clock, Span::from_secs(600));
-    assert_eq!(lab.w.job_record("plain").spec.request.as_ref().unwrap().resources.memory_mib, 2_000);
+    assert_eq!(
+        lab.w.job_record("plain").spec.request.as_ref().unwrap().resources.memory_mib,
+        2_000
+    );
     let refusal = lab.w.act(Ask::of("anna", size(1, 0)).limit(61).action("long")).unwrap_err();
     assert!(refusal.detail.contains("pool `main` allows at most"), "{refusal}");
-    let patch = Box::new(PoolRulesPatch { max_time_s: Some(Some(60)), ..PoolRulesPatch::default() });
+    let patch =
+        Box::new(PoolRulesPatch { max_time_s: Some(Some(60)), ..PoolRulesPatch::default() });
     assert_eq!(
         code(lab.w.act(Action::PoolRulesSet { pool: pool_id("main"), patch })),
         RefusalCode::InvalidPropertyValue
@@ -330,7 +359,8 @@ fn the_default_pool_is_the_chosen_one_or_the_oldest_that_a_user_made() {
     w.pool("second", 0, 1);
     assert_eq!(default(&w), "first");
     for pool in ["second", "machine"] {
-        let patch = Box::new(PoolRulesPatch { is_default: Some(true), ..PoolRulesPatch::default() });
+        let patch =
+            Box::new(PoolRulesPatch { is_default: Some(true), ..PoolRulesPatch::default() });
         w.ok(Action::PoolRulesSet { pool: pool_id(pool), patch });
         assert_eq!(default(&w), pool);
     }

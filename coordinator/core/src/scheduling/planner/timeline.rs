@@ -1,4 +1,5 @@
-//! Predicts the free resources of one machine over time, assuming that no further task starts there.
+//! Predicts the free resources of one machine over time, assuming that no further task starts
+//! there.
 
 use crate::scheduling::footprint::Footprint;
 use lote_types::model::{TaskKey, Timestamp};
@@ -51,7 +52,10 @@ impl Timeline {
     pub fn by_limits(&self) -> Timeline {
         let (releases, unlimited): (Vec<Release>, _) =
             self.releases.iter().partition(|release| release.certainty == Certainty::Bound);
-        Timeline { has: unlimited.iter().fold(self.has, |has, release| has.minus(release.holds)), releases }
+        Timeline {
+            has: unlimited.iter().fold(self.has, |has, release| has.minus(release.holds)),
+            releases,
+        }
     }
 
     /// The moments at which resources come free.
@@ -70,9 +74,11 @@ impl Timeline {
 
     /// Returns the first moment from `now` on at which `needs` is free; `None` if it never is.
     pub fn opening(&self, now: Timestamp, needs: Footprint) -> Option<Opening> {
-        // Walk the claims from the latest end backwards: a claim need not end first if enough stays free without it.
+        // Walk the claims from the latest end backwards: a claim need not end first if enough stays
+        // free without it.
         let mut free = self.has;
-        let mut opening = Opening { at: now, certainty: Certainty::Bound, after: None, unlimited: None };
+        let mut opening =
+            Opening { at: now, certainty: Certainty::Bound, after: None, unlimited: None };
         for release in self.releases.iter().rev() {
             if needs.fits_in(free.minus(release.holds)) {
                 free = free.minus(release.holds);
@@ -97,8 +103,11 @@ mod tests {
     #[test]
     fn a_machine_opens_when_enough_claims_have_ended() {
         let slots = Footprint::of_slots;
-        let releases =
-            [(30, Certainty::Estimate, 2), (10, Certainty::Bound, 3), (40, Certainty::Assumption, 1)];
+        let releases = [
+            (30, Certainty::Estimate, 2),
+            (10, Certainty::Bound, 3),
+            (40, Certainty::Assumption, 1),
+        ];
         let releases = releases.map(|(at, certainty, count)| Release {
             at: Timestamp(at),
             certainty,

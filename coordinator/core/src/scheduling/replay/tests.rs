@@ -30,7 +30,11 @@ fn a_job_keeps_its_number_of_machines_where_it_can() {
         (601, None, Err(LeftOut::TooLarge)),
     ] {
         let job = LoggedJob { machines: logged, ..job("ann", count, 1) };
-        assert_eq!(spread(&job, &[gpus(2); 300]).map(|(machines, _)| machines), expected, "{job:?}");
+        assert_eq!(
+            spread(&job, &[gpus(2); 300]).map(|(machines, _)| machines),
+            expected,
+            "{job:?}"
+        );
     }
 }
 
@@ -39,8 +43,10 @@ fn rules_and_limits_hold() {
     let rules = PoolRulesPatch { max_time_s: Some(Some(7_200)), ..PoolRulesPatch::default() };
     let policy = Policy { rules, limits: vec![("gpus".to_owned(), 1)] };
     let too_long = LoggedJob { limit_ms: Some(3 * HOUR_MS), ..job("ann", 1, 1) };
-    let results = run(4, &policy, &[job("ann", 1, 5), job("ann", 1, 1), job("ann", 2, 1), too_long]);
-    let starts: Vec<_> = results.iter().map(|result| result.map(|ran| ran.start_ms / HOUR_MS)).collect();
+    let results =
+        run(4, &policy, &[job("ann", 1, 5), job("ann", 1, 1), job("ann", 2, 1), too_long]);
+    let starts: Vec<_> =
+        results.iter().map(|result| result.map(|ran| ran.start_ms / HOUR_MS)).collect();
     assert_eq!(starts, [Ok(0), Ok(2), Err(LeftOut::NeverStarted), Err(LeftOut::TooLong)]);
 }
 
@@ -51,7 +57,10 @@ fn a_preempted_job_takes_its_grace_time_and_starts_again() {
     let stopped_ms = HOUR_MS + GRACE_MS;
     assert_eq!(results[1].unwrap().start_ms, stopped_ms);
     let filler = results[2].unwrap();
-    assert_eq!((filler.preemptions, filler.lost_ms, filler.start_ms), (1, stopped_ms, stopped_ms + HOUR_MS));
+    assert_eq!(
+        (filler.preemptions, filler.lost_ms, filler.start_ms),
+        (1, stopped_ms, stopped_ms + HOUR_MS)
+    );
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Access tokens: credentials that programs use instead of the account's key, for fewer rights or a limited time.
+//! Access tokens: credentials that programs use instead of the account's key, for fewer rights or a
+//! limited time.
 //!
-//! The cluster state records a token's number, name, rights and expiry. The holder's token text contains the number and is signed with a
-//! key of the account, so these records contain no secret.
+//! The cluster state records a token's number, name, rights and expiry. The holder's token text
+//! contains the number and is signed with a key of the account, so these records contain no secret.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -39,7 +40,8 @@ pub struct User {
 }
 
 impl Rights {
-    /// Returns the name of the user who has these rights; `None` if the rights are not tied to a user.
+    /// Returns the name of the user who has these rights; `None` if the rights are not tied to a
+    /// user.
     pub fn person(&self) -> Option<&str> {
         self.user().map(|user| user.name.as_str())
     }
@@ -55,7 +57,8 @@ impl Rights {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessToken {
-    /// The token's number. It is drawn at random before the command is proposed, so that a revoked token's number is never reused.
+    /// The token's number. It is drawn at random before the command is proposed, so that a revoked
+    /// token's number is never reused.
     pub number: u64,
     /// A name for display.
     pub name: String,
@@ -83,8 +86,13 @@ pub(in crate::state) fn check_user_name(name: &str) -> Result<(), Refusal> {
 }
 
 impl Cluster {
-    pub(in crate::state) fn change_access(&mut self, step: &mut Step, change: &AccessChange) -> Reply {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+    pub(in crate::state) fn change_access(
+        &mut self,
+        step: &mut Step,
+        change: &AccessChange,
+    ) -> Reply {
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         let account = step.account;
         let now = step.now;
         let known = self.account_mut(account)?;
@@ -92,30 +100,43 @@ impl Cluster {
         match change {
             AccessChange::Issue(token) => {
                 let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-                if token.name.is_empty() || token.name.len() > NAME_MAX || !token.name.bytes().all(is_name) {
+                if token.name.is_empty()
+                    || token.name.len() > NAME_MAX
+                    || !token.name.bytes().all(is_name)
+                {
                     return refuse(format!(
                         "`{}` cannot name a token: 1 to {NAME_MAX} letters, digits, - _ and . do.",
                         token.name
                     ));
                 }
-                let ended: Vec<u64> =
-                    tokens.values().filter(|token| token.expires <= now).map(|token| token.number).collect();
+                let ended: Vec<u64> = tokens
+                    .values()
+                    .filter(|token| token.expires <= now)
+                    .map(|token| token.number)
+                    .collect();
                 for number in ended {
                     tokens.remove(&number);
                     step.delete(keys::access_token(account, number));
                 }
-                if tokens.values().any(|known| known.name == token.name) || tokens.contains_key(&token.number)
+                if tokens.values().any(|known| known.name == token.name)
+                    || tokens.contains_key(&token.number)
                 {
-                    return refuse(format!("There is a token `{}` already; revoke it first.", token.name));
+                    return refuse(format!(
+                        "There is a token `{}` already; revoke it first.",
+                        token.name
+                    ));
                 }
                 if tokens.len() >= TOKENS_MAX {
-                    return refuse(format!("The account has {TOKENS_MAX} tokens; revoke some first."));
+                    return refuse(format!(
+                        "The account has {TOKENS_MAX} tokens; revoke some first."
+                    ));
                 }
                 step.put(keys::access_token(account, token.number), token);
                 tokens.insert(token.number, token.clone());
             }
             AccessChange::Revoke(name) => {
-                let number = tokens.values().find(|token| token.name == *name).map(|token| token.number);
+                let number =
+                    tokens.values().find(|token| token.name == *name).map(|token| token.number);
                 let Some(number) = number else {
                     return refuse(format!("There is no token `{name}`."));
                 };
@@ -134,7 +155,9 @@ impl Cluster {
             AccessChange::Disallow(name) if known.users.remove(name) => {
                 step.delete(keys::account_user(account, name));
             }
-            AccessChange::Disallow(name) => return refuse(format!("The account does not list `{name}`.")),
+            AccessChange::Disallow(name) => {
+                return refuse(format!("The account does not list `{name}`."));
+            }
         }
         Ok(Outcome::Done)
     }
@@ -145,11 +168,13 @@ impl Cluster {
         users.into_iter().flatten().map(String::as_str)
     }
 
-    /// Whether `user` may use the account. The user's identity must still be trusted (`is_vouched`), and the user must not have been
-    /// removed and must be on the account's allow list. The first (operator's) account needs no allow list.
+    /// Whether `user` may use the account. The user's identity must still be trusted
+    /// (`is_vouched`), and the user must not have been removed and must be on the account's allow
+    /// list. The first (operator's) account needs no allow list.
     pub fn lets_in(&self, account: AccountId, user: &User) -> bool {
-        let is_listed =
-            || self.accounts.get(&account).is_some_and(|account| account.users.contains(&user.name));
+        let is_listed = || {
+            self.accounts.get(&account).is_some_and(|account| account.users.contains(&user.name))
+        };
         self.is_vouched(user)
             && !self.is_removed(&user.name)
             && (self.operator() == Some(account) || is_listed())
@@ -171,7 +196,12 @@ impl Cluster {
     }
 
     /// Returns the token with this number; `None` if it has expired or was revoked.
-    pub fn access_token(&self, account: AccountId, number: u64, now: Timestamp) -> Option<&AccessToken> {
+    pub fn access_token(
+        &self,
+        account: AccountId,
+        number: u64,
+        now: Timestamp,
+    ) -> Option<&AccessToken> {
         self.accounts.get(&account)?.tokens.get(&number).filter(|token| now < token.expires)
     }
 }
@@ -189,17 +219,21 @@ mod tests {
             w.cluster.account_by_name("lote").map(|(id, record)| (id, record.clone())).unwrap();
         let issue = |number, name: &str, expires| {
             let name = name.to_owned();
-            let token = AccessToken { number, name, rights: Rights::Read, expires: Timestamp(expires) };
+            let token =
+                AccessToken { number, name, rights: Rights::Read, expires: Timestamp(expires) };
             Action::AccessChange { change: AccessChange::Issue(token) }
         };
-        let revoke = |name: &str| Action::AccessChange { change: AccessChange::Revoke(name.to_owned()) };
+        let revoke =
+            |name: &str| Action::AccessChange { change: AccessChange::Revoke(name.to_owned()) };
         let far = u64::MAX;
         let rights = |w: &World, number| {
             w.cluster.access_token(account, number, Timestamp(1)).map(|token| token.rights.clone())
         };
         w.ok(issue(7, "ci", far));
         assert_eq!((rights(&w, 7), rights(&w, 8)), (Some(Rights::Read), None));
-        for refused in [issue(8, "ci", far), issue(7, "other", far), issue(9, "a b", far), revoke("other")] {
+        for refused in
+            [issue(8, "ci", far), issue(7, "other", far), issue(9, "a b", far), revoke("other")]
+        {
             assert_eq!(w.act(refused).unwrap_err().code, RefusalCode::InvalidPropertyValue);
         }
         w.ok(revoke("ci"));
@@ -208,7 +242,10 @@ mod tests {
         assert_eq!(rights(&w, 8), None);
         // The name of an expired token can be used again.
         w.ok(issue(9, "short", far));
-        assert_eq!(w.cluster.access_tokens(account).map(|token| token.number).collect::<Vec<_>>(), [9]);
+        assert_eq!(
+            w.cluster.access_tokens(account).map(|token| token.number).collect::<Vec<_>>(),
+            [9]
+        );
     }
 
     #[test]

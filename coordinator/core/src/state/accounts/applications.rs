@@ -1,6 +1,8 @@
-//! Adds, replaces and deletes application packages, and checks references to them (`files-and-storage.md` §8).
+//! Adds, replaces and deletes application packages, and checks references to them
+//! (`files-and-storage.md` §8).
 //!
-//! The content of a package is a blob of the account's own storage, written before it is activated here.
+//! The content of a package is a blob of the account's own storage, written before it is activated
+//! here.
 
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::PackageChange;
@@ -60,17 +62,26 @@ impl Cluster {
         }
     }
 
-    fn application_named(&mut self, step: &Step, id: &ApplicationId) -> Result<&ApplicationRecord, Refusal> {
+    fn application_named(
+        &mut self,
+        step: &Step,
+        id: &ApplicationId,
+    ) -> Result<&ApplicationRecord, Refusal> {
         let missing = || Refusal::new(RefusalCode::ApplicationNotFound);
         self.account_mut(step.account)?.applications.get(id).ok_or_else(missing)
     }
 
-    fn known_or_new(&mut self, step: &Step, id: &ApplicationId) -> Result<ApplicationRecord, Refusal> {
+    fn known_or_new(
+        &mut self,
+        step: &Step,
+        id: &ApplicationId,
+    ) -> Result<ApplicationRecord, Refusal> {
         let account = self.account_mut(step.account)?;
         match account.applications.get(id) {
             Some(record) => Ok(record.clone()),
             None if account.applications.len() >= APPLICATIONS_MAX => {
-                let why = format!("the account has {APPLICATIONS_MAX} applications; delete one first");
+                let why =
+                    format!("the account has {APPLICATIONS_MAX} applications; delete one first");
                 Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why))
             }
             None => Ok(ApplicationRecord {
@@ -92,8 +103,9 @@ impl Cluster {
         package: PackageRecord,
         is_default: bool,
     ) -> Reply {
-        let full =
-            |what: String| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(what));
+        let full = |what: String| {
+            Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(what))
+        };
         let mut record = self.known_or_new(step, id)?;
         if is_default {
             record.default_version = Some(package.version.clone());
@@ -101,7 +113,9 @@ impl Cluster {
         let known = record.packages.iter().position(|known| known.version == package.version);
         match known {
             Some(_) if !record.allow_updates => {
-                return full(format!("the packages of `{id}` cannot be replaced: its allowUpdates is false"));
+                return full(format!(
+                    "the packages of `{id}` cannot be replaced: its allowUpdates is false"
+                ));
             }
             Some(at) => record.packages[at] = package,
             None if record.packages.len() >= PACKAGES_MAX => {
@@ -112,14 +126,20 @@ impl Cluster {
         Ok(self.keep_application(step, record))
     }
 
-    fn delete_package(&mut self, step: &mut Step, id: &ApplicationId, version: &PackageVersion) -> Reply {
+    fn delete_package(
+        &mut self,
+        step: &mut Step,
+        id: &ApplicationId,
+        version: &PackageVersion,
+    ) -> Reply {
         let mut record = self.application_named(step, id)?.clone();
         if record.package(version).is_none() {
             return Err(RefusalCode::ApplicationNotFound.into());
         }
         if !record.allow_updates {
-            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
-                .because(format!("the packages of `{id}` cannot be deleted: its allowUpdates is false")));
+            return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
+                format!("the packages of `{id}` cannot be deleted: its allowUpdates is false"),
+            ));
         }
         record.packages.retain(|package| package.version != *version);
         if record.default_version.as_ref() == Some(version) {
@@ -148,8 +168,12 @@ impl Cluster {
         Outcome::Record(version)
     }
 
-    pub(in crate::state) fn enter_application(&mut self, record: ApplicationRecord) -> Result<(), LoadError> {
-        let missing = || LoadError::Inconsistent(format!("application `{}` has no account", record.id));
+    pub(in crate::state) fn enter_application(
+        &mut self,
+        record: ApplicationRecord,
+    ) -> Result<(), LoadError> {
+        let missing =
+            || LoadError::Inconsistent(format!("application `{}` has no account", record.id));
         let account = self.accounts.get_mut(&record.account).ok_or_else(missing)?;
         account.applications.insert(record.id.clone(), record);
         Ok(())
@@ -176,22 +200,34 @@ impl Cluster {
             if record.meant(reference.version.as_ref()).is_none() {
                 let what = match &reference.version {
                     Some(version) => {
-                        format!("application `{}` has no version `{version}`", reference.application)
+                        format!(
+                            "application `{}` has no version `{version}`",
+                            reference.application
+                        )
                     }
                     None => {
-                        format!("application `{}` has no default version; name one", reference.application)
+                        format!(
+                            "application `{}` has no default version; name one",
+                            reference.application
+                        )
                     }
                 };
                 return Err(bad_references(what));
             }
             if !reference.variables().into_iter().all(|name| variables.insert(name)) {
-                return Err(bad_references(format!("two references have the variable of `{reference}`")));
+                return Err(bad_references(format!(
+                    "two references have the variable of `{reference}`"
+                )));
             }
         }
         Ok(())
     }
 
-    pub fn application(&self, account: AccountId, id: &ApplicationId) -> Option<&ApplicationRecord> {
+    pub fn application(
+        &self,
+        account: AccountId,
+        id: &ApplicationId,
+    ) -> Option<&ApplicationRecord> {
         self.accounts.get(&account)?.applications.get(id)
     }
 

@@ -1,7 +1,7 @@
 //! The audit log records who changed what. Its rows are kept for [`KEPT_MS`].
 //!
-//! A command names its requester ([`Action::By`]), so the change and its audit row are written atomically. Consecutive equal changes share
-//! one row with a count.
+//! A command names its requester ([`Action::By`]), so the change and its audit row are written
+//! atomically. Consecutive equal changes share one row with a count.
 
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::Action;
@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 
 /// How long audit rows are kept: 90 days.
 pub const KEPT_MS: u64 = 90 * 24 * 60 * 60 * 1000;
-/// Maximum number of audit rows across all accounts. The oldest rows are deleted to stay within this limit.
+/// Maximum number of audit rows across all accounts. The oldest rows are deleted to stay within
+/// this limit.
 pub const KEPT_MAX: usize = 100_000;
 /// Maximum number of old rows that one change deletes, to keep each command cheap.
 const FORGET_MAX: usize = 4;
@@ -31,7 +32,8 @@ pub enum Agent {
     Task(String),
 }
 
-/// The description of a change for the audit log. The code that proposes the command supplies the text.
+/// The description of a change for the audit log. The code that proposes the command supplies the
+/// text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedChange {
     pub agent: Agent,
@@ -108,16 +110,21 @@ impl Cluster {
             step.delete(keys::audit(number));
         }
         // If all rows have expired, the last row number is unknown, so continue from the log index.
-        let number = log.rows.back().map_or(step.index, |(number, _)| (*number).max(step.index)) + 1;
+        let number =
+            log.rows.back().map_or(step.index, |(number, _)| (*number).max(step.index)) + 1;
         let noted = Noted { account, deed: deed.clone(), first: now, last: now, count: 1 };
         step.put(keys::audit(number), &noted);
         log.load(number, noted);
     }
 
-    pub(in crate::state) fn load_audit(&mut self, rest: &[u8], noted: Noted) -> Result<(), LoadError> {
+    pub(in crate::state) fn load_audit(
+        &mut self,
+        rest: &[u8],
+        noted: Noted,
+    ) -> Result<(), LoadError> {
         let number = <[u8; 8]>::try_from(rest).map(u64::from_be_bytes);
-        let number =
-            number.map_err(|_| LoadError::Inconsistent("a row of the audit log has no number".into()))?;
+        let number = number
+            .map_err(|_| LoadError::Inconsistent("a row of the audit log has no number".into()))?;
         self.audit.load(number, noted);
         Ok(())
     }
@@ -138,7 +145,8 @@ mod tests {
     use lote_types::protocol::codec;
 
     fn by(agent: Agent, object: &str, action: Action) -> Action {
-        let deed = AuditedChange { agent, action: "delete job".to_owned(), object: object.to_owned() };
+        let deed =
+            AuditedChange { agent, action: "delete job".to_owned(), object: object.to_owned() };
         Action::By { deed: Box::new(deed), action: Box::new(action) }
     }
 

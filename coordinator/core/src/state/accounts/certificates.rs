@@ -1,4 +1,5 @@
-//! An account's certificates. Clients of the API from before 2024 store them, list them and refer to them in pools.
+//! An account's certificates. Clients of the API from before 2024 store them, list them and refer
+//! to them in pools.
 //!
 //! Lote does not use certificates, so it keeps only their public part.
 
@@ -54,7 +55,9 @@ impl Cluster {
         let all = &mut self.account_mut(account)?.certificates;
         let known = all.get(thumbprint).cloned();
         let changed = match (change, known) {
-            (CertificateChange::Add { .. }, Some(_)) => return Err(RefusalCode::CertificateExists.into()),
+            (CertificateChange::Add { .. }, Some(_)) => {
+                return Err(RefusalCode::CertificateExists.into());
+            }
             (CertificateChange::Add { .. }, None) if all.len() >= CERTIFICATES_MAX => {
                 return Err(RefusalCode::OperationInvalidForCurrentState.into());
             }
@@ -76,7 +79,9 @@ impl Cluster {
             (CertificateChange::Keep { .. }, Some(Certificate { deletion_failed: None, .. })) => {
                 return Err(RefusalCode::CertificateStateActive.into());
             }
-            (CertificateChange::Keep { .. }, Some(known)) => Certificate { deletion_failed: None, ..known },
+            (CertificateChange::Keep { .. }, Some(known)) => {
+                Certificate { deletion_failed: None, ..known }
+            }
         };
         step.put(keys::certificate(account, thumbprint), &changed);
         all.insert(thumbprint.clone(), changed);
@@ -88,15 +93,19 @@ impl Cluster {
         self.accounts.get(&account).into_iter().flat_map(|account| account.certificates.values())
     }
 
-    /// Returns the ids of pools that refer to a certificate. Searches each pool's raw JSON properties, where thumbprints are in lower case.
+    /// Returns the ids of pools that refer to a certificate. Searches each pool's raw JSON
+    /// properties, where thumbprints are in lower case.
     pub fn pools_with_certificate<'a>(
         &'a self,
         account: AccountId,
         thumbprint: &'a str,
     ) -> impl Iterator<Item = String> + 'a {
-        let names_it =
-            move |key| self.pool(key).is_some_and(|pool| pool.spec.others.as_str().contains(thumbprint));
-        self.pools(account, None).filter(move |pool| names_it(pool.key)).map(|pool| pool.id.to_string())
+        let names_it = move |key| {
+            self.pool(key).is_some_and(|pool| pool.spec.others.as_str().contains(thumbprint))
+        };
+        self.pools(account, None)
+            .filter(move |pool| names_it(pool.key))
+            .map(|pool| pool.id.to_string())
     }
 }
 
@@ -113,7 +122,8 @@ mod tests {
         let act = |change| Action::CertificateChange { change };
         let delete = || act(CertificateChange::Delete { thumbprint: thumbprint.clone() });
         let keep = || act(CertificateChange::Keep { thumbprint: thumbprint.clone() });
-        let add = || act(CertificateChange::Add { thumbprint: thumbprint.clone(), public_data: vec![1] });
+        let add =
+            || act(CertificateChange::Add { thumbprint: thumbprint.clone(), public_data: vec![1] });
         assert_eq!(code(w.act(delete())), RefusalCode::CertificateNotFound);
         w.ok(add());
         assert_eq!(code(w.act(add())), RefusalCode::CertificateExists);
@@ -123,7 +133,8 @@ mod tests {
         spec.others = others.as_str().into();
         w.ok(Action::PoolAdd { spec: Box::new(spec) });
         w.ok(delete());
-        let failed = |w: &World| w.cluster.certificates(ACCOUNT).next().unwrap().deletion_failed.is_some();
+        let failed =
+            |w: &World| w.cluster.certificates(ACCOUNT).next().unwrap().deletion_failed.is_some();
         assert!(failed(&w));
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.ok(keep());

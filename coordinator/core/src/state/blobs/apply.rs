@@ -78,14 +78,30 @@ impl Space {
             BlobAction::ContainerCreate { name, metadata } => {
                 self.create_container(now, name, metadata, rows)
             }
-            BlobAction::ContainerDelete { name, condition } => self.delete_container(name, condition, rows),
+            BlobAction::ContainerDelete { name, condition } => {
+                self.delete_container(name, condition, rows)
+            }
             BlobAction::ContainerMetadata { name, condition, metadata } => {
                 self.change_container(now, name, condition, rows, |_, _, container| {
                     container.metadata.clone_from(metadata);
                 })
             }
-            BlobAction::Put { container, blob, condition, content, headers, metadata, composed } => {
-                let new = NewBlob { content, headers, metadata, composed: composed.as_ref(), extras: &[] };
+            BlobAction::Put {
+                container,
+                blob,
+                condition,
+                content,
+                headers,
+                metadata,
+                composed,
+            } => {
+                let new = NewBlob {
+                    content,
+                    headers,
+                    metadata,
+                    composed: composed.as_ref(),
+                    extras: &[],
+                };
                 self.put(now, container, blob, condition, new, rows)
             }
             BlobAction::Stage { container, blob, id, content } => {
@@ -104,7 +120,14 @@ impl Space {
                     blob.metadata = metadata.clone().into();
                 })
             }
-            BlobAction::SwapMetadata { container, blob: name, base, before, metadata, keeps_etag } => {
+            BlobAction::SwapMetadata {
+                container,
+                blob: name,
+                base,
+                before,
+                metadata,
+                keeps_etag,
+            } => {
                 let (key, holder) = self.container_mut(container)?;
                 let found = holder.blobs.get(name.as_str()).ok_or(RefusalCode::BlobNotFound)?;
                 if found.version.etag != *base || found.metadata[..] != before[..] {
@@ -132,7 +155,15 @@ impl Space {
                     }
                 })
             }
-            BlobAction::PutWith { container, blob, condition, content, headers, metadata, extras } => {
+            BlobAction::PutWith {
+                container,
+                blob,
+                condition,
+                content,
+                headers,
+                metadata,
+                extras,
+            } => {
                 let new = NewBlob { content, headers, metadata, composed: None, extras };
                 self.put(now, container, blob, condition, new, rows)
             }
@@ -174,9 +205,8 @@ impl Space {
             | BlobAction::SwapMetadata { container, blob, .. }
             | BlobAction::SetHeaders { container, blob, .. } => (container, Some(blob), true),
             BlobAction::ContainerDelete { name, .. } => (name, None, true),
-            BlobAction::ContainerMetadata { name, .. } | BlobAction::ContainerPolicies { name, .. } => {
-                (name, None, false)
-            }
+            BlobAction::ContainerMetadata { name, .. }
+            | BlobAction::ContainerPolicies { name, .. } => (name, None, false),
             _ => return Ok(()),
         };
         // Skip the lease check if the container is missing: applying the action reports that error.
@@ -185,7 +215,8 @@ impl Space {
             Some(blob) => (container.blobs.get(blob.as_str()).and_then(Blob::lease), Leased::Blob),
             None => (container.lease.as_ref(), Leased::Container),
         };
-        leases::check(lease, named, (kind, needs_it), now).map_err(|code| RefusalCode::Lease(code).into())
+        leases::check(lease, named, (kind, needs_it), now)
+            .map_err(|code| RefusalCode::Lease(code).into())
     }
 
     fn lease_blob(
@@ -221,7 +252,8 @@ impl Space {
     ) -> Reply {
         let (key, container) = self.container_mut(name)?;
         check_container(condition, container)?;
-        let (lease, seconds) = leases::change(container.lease, change, now).map_err(RefusalCode::Lease)?;
+        let (lease, seconds) =
+            leases::change(container.lease, change, now).map_err(RefusalCode::Lease)?;
         container.lease = lease;
         match &container.lease {
             Some(lease) => rows.put(Table::Container, &[key, 1], lease),
@@ -320,8 +352,10 @@ impl Space {
         let staged = container.staged.get(name).copied();
         condition.check_blob(old_version)?;
         if let Some(composed) = new.composed {
-            let generation = staged.and_then(|set| self.sets.get(&set)).map_or(0, |set| set.generation);
-            let base_changed = composed.base.is_some() && composed.base != old_version.map(|old| old.etag);
+            let generation =
+                staged.and_then(|set| self.sets.get(&set)).map_or(0, |set| set.generation);
+            let base_changed =
+                composed.base.is_some() && composed.base != old_version.map(|old| old.etag);
             if composed.generation != generation || base_changed {
                 return Err(RefusalCode::Fenced.into());
             }
@@ -370,7 +404,8 @@ impl Space {
         content: &Manifest,
         rows: &mut Rows,
     ) -> Reply {
-        let found = self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
+        let found =
+            self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
         let grows = found.appended().is_some() && found.content.length <= content.length;
         if found.version.etag != base || !grows {
@@ -400,16 +435,19 @@ impl Space {
         rows: &mut Rows,
         edit: impl FnOnce(&mut Blob),
     ) -> Reply {
-        let found = self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
+        let found =
+            self.container_mut(container)?.1.blobs.get(name).ok_or(RefusalCode::BlobNotFound)?;
         condition.check_blob(Some(found.version))?;
-        // Allocate the new version (ETag) only after the checks, so that a refusal does not advance the counter.
+        // Allocate the new version (ETag) only after the checks, so that a refusal does not advance
+        // the counter.
         let version = self.new_version(now);
         let (container_key, container) = self.container_mut(container)?;
         let mut had_lease = false;
         let changed = container.blobs.change(name, |blob| {
             edit(blob);
             blob.version = version;
-            // Remove an expired lease, so that its holder cannot renew it after another client has written the blob.
+            // Remove an expired lease, so that its holder cannot renew it after another client has
+            // written the blob.
             had_lease = blob.lease().is_some_and(|lease| !lease.is_active(now));
             if had_lease {
                 blob.set_lease(None);
@@ -469,7 +507,8 @@ impl Space {
         set.last = now;
         set.generation = generation;
         self.by_age.insert((now, set_key));
-        // A replaced block keeps its row key. A new block uses the generation number as its key, because that number is never reused.
+        // A replaced block keeps its row key. A new block uses the generation number as its key,
+        // because that number is never reused.
         let n = set.blocks.get(id).map_or(generation, |block| block.n);
         rows.put(Table::Block, &[set_key], &set.row(false));
         rows.put(Table::Block, &[set_key, n], &BlockRow { id: id.into(), content: *content });

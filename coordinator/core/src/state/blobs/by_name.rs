@@ -1,4 +1,5 @@
-//! Maps the names in a container to blobs. Their total size is cached, so that a request need not read every blob to compute it.
+//! Maps the names in a container to blobs. Their total size is cached, so that a request need not
+//! read every blob to compute it.
 
 use super::Blob;
 use std::collections::BTreeMap;

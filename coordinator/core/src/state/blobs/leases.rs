@@ -1,5 +1,6 @@
-//! Leases of blobs and containers (`blob-wire.md`): while a lease is active, only requests with its id may write. Expiry is checked against
-//! the log entry's time, so that all coordinators agree, also after a change of leader.
+//! Leases of blobs and containers (`blob-wire.md`): while a lease is active, only requests with its
+//! id may write. Expiry is checked against the log entry's time, so that all coordinators agree,
+//! also after a change of leader.
 
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,8 @@ pub struct Lease {
     pub seconds: Option<u32>,
     /// When the lease expires; `None` means never.
     pub ends: Option<Timestamp>,
-    /// Whether a client has broken the lease. A broken lease cannot be renewed, but stays active until `ends`.
+    /// Whether a client has broken the lease. A broken lease cannot be renewed, but stays active
+    /// until `ends`.
     pub is_broken: bool,
 }
 
@@ -26,7 +28,8 @@ pub enum LeaseState {
 /// An operation on a lease. Add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
-    /// Acquires a lease. If the client sent no lease id, the coordinator that proposes the command generates the id.
+    /// Acquires a lease. If the client sent no lease id, the coordinator that proposes the command
+    /// generates the id.
     Acquire {
         id: u128,
         seconds: Option<u32>,
@@ -41,13 +44,15 @@ pub enum LeaseChange {
     Release {
         id: u128,
     },
-    /// Ends the lease after the given seconds or at its expiry, whichever comes first. Without either, the lease ends at once.
+    /// Ends the lease after the given seconds or at its expiry, whichever comes first. Without
+    /// either, the lease ends at once.
     Break {
         after: Option<u32>,
     },
 }
 
-/// Why a lease blocks a request. The names match the API's error codes. Add new variants only at the end.
+/// Why a lease blocks a request. The names match the API's error codes. Add new variants only at
+/// the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LeaseCode {
     AlreadyPresent,
@@ -98,8 +103,9 @@ pub(super) fn change(
     now: Timestamp,
 ) -> Result<(Option<Lease>, u32), LeaseCode> {
     let state = lease.map(|lease| lease.state(now));
-    let known =
-        |id: u128| lease.filter(|lease| lease.id == id).ok_or(LeaseCode::IdMismatchWithLeaseOperation);
+    let known = |id: u128| {
+        lease.filter(|lease| lease.id == id).ok_or(LeaseCode::IdMismatchWithLeaseOperation)
+    };
     let next = match change {
         LeaseChange::Acquire { id, seconds } => match state {
             None | Some(LeaseState::Expired | LeaseState::Broken) => Lease::of(id, seconds, now),
@@ -107,7 +113,9 @@ pub(super) fn change(
             Some(LeaseState::Breaking) if known(id).is_ok() => {
                 return Err(LeaseCode::IsBreakingAndCannotBeAcquired);
             }
-            Some(LeaseState::Leased | LeaseState::Breaking) => return Err(LeaseCode::AlreadyPresent),
+            Some(LeaseState::Leased | LeaseState::Breaking) => {
+                return Err(LeaseCode::AlreadyPresent);
+            }
         },
         LeaseChange::Renew { id } => {
             let lease = known(id)?;
@@ -148,7 +156,8 @@ pub enum Leased {
     Container,
 }
 
-/// Checks a request's lease id, if any, against the lease. Reads and changes of a container's properties need no lease id.
+/// Checks a request's lease id, if any, against the lease. Reads and changes of a container's
+/// properties need no lease id.
 pub fn check(
     lease: Option<&Lease>,
     named: Option<u128>,
@@ -184,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_lease_is_for_one_until_it_ends() {
-        let acquire = |lease, id, now| change(lease, LeaseChange::Acquire { id, seconds: Some(30) }, now);
+        let acquire =
+            |lease, id, now| change(lease, LeaseChange::Acquire { id, seconds: Some(30) }, now);
         let (lease, _) = acquire(None, 1, NOW).unwrap();
         assert_eq!(lease.unwrap().state(after(29)), LeaseState::Leased);
         assert_eq!(acquire(lease, 2, after(29)), Err(LeaseCode::AlreadyPresent));
@@ -208,15 +218,18 @@ mod tests {
 
     #[test]
     fn a_broken_lease_ends_when_it_was_to_or_sooner() {
-        let (lease, _) = change(None, LeaseChange::Acquire { id: 1, seconds: Some(30) }, NOW).unwrap();
-        let (breaking, left) = change(lease, LeaseChange::Break { after: Some(60) }, after(10)).unwrap();
+        let (lease, _) =
+            change(None, LeaseChange::Acquire { id: 1, seconds: Some(30) }, NOW).unwrap();
+        let (breaking, left) =
+            change(lease, LeaseChange::Break { after: Some(60) }, after(10)).unwrap();
         assert_eq!((left, breaking.unwrap().state(after(29))), (20, LeaseState::Breaking));
         assert_eq!(breaking.unwrap().state(after(30)), LeaseState::Broken);
         assert_eq!(
             change(breaking, LeaseChange::Renew { id: 1 }, after(11)),
             Err(LeaseCode::IsBrokenAndCannotBeRenewed)
         );
-        let (forever, _) = change(None, LeaseChange::Acquire { id: 1, seconds: None }, NOW).unwrap();
+        let (forever, _) =
+            change(None, LeaseChange::Acquire { id: 1, seconds: None }, NOW).unwrap();
         assert_eq!(change(forever, LeaseChange::Break { after: Some(5) }, NOW).unwrap().1, 5);
         let (broken, left) = change(forever, LeaseChange::Break { after: None }, NOW).unwrap();
         assert_eq!((left, broken.unwrap().state(NOW)), (0, LeaseState::Broken));

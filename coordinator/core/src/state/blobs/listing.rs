@@ -1,11 +1,13 @@
-//! Paginated listings of containers and blobs: sorted by name, filtered by prefix, and grouped by delimiter.
+//! Paginated listings of containers and blobs: sorted by name, filtered by prefix, and grouped by
+//! delimiter.
 
 use super::{Blob, Blobs, Container};
 use crate::state::RefusalCode;
 use lote_types::model::AccountId;
 use std::ops::Bound;
 
-/// Names that sort before this string are internal: requests cannot use them, and listings omit them.
+/// Names that sort before this string are internal: requests cannot use them, and listings omit
+/// them.
 const FIRST_VISIBLE: &str = "$";
 
 /// One entry of a blob listing.
@@ -33,9 +35,15 @@ pub struct Page<T> {
 
 impl Container {
     /// The blobs with this prefix, from the name `from` on.
-    pub fn blobs_from(&self, prefix: String, from: &str) -> impl Iterator<Item = (&str, &Blob)> + use<'_> {
-        let all = self.blobs.range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded));
-        all.map(|(name, blob)| (&**name, blob)).take_while(move |(name, _)| name.starts_with(&prefix))
+    pub fn blobs_from(
+        &self,
+        prefix: String,
+        from: &str,
+    ) -> impl Iterator<Item = (&str, &Blob)> + use<'_> {
+        let all =
+            self.blobs.range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded));
+        all.map(|(name, blob)| (&**name, blob))
+            .take_while(move |(name, _)| name.starts_with(&prefix))
     }
 }
 
@@ -78,8 +86,9 @@ impl Blobs {
         page
     }
 
-    /// Finds matching blobs in one container, or in all containers that `is_seen` accepts, starting at a container and blob name. The page
-    /// ends after `max` blobs, or when `is_over` (called before each blob) returns true. The next page starts at `CONTAINER/NAME`.
+    /// Finds matching blobs in one container, or in all containers that `is_seen` accepts, starting
+    /// at a container and blob name. The page ends after `max` blobs, or when `is_over` (called
+    /// before each blob) returns true. The next page starts at `CONTAINER/NAME`.
     pub fn search(
         &self,
         account: AccountId,
@@ -97,7 +106,9 @@ impl Blobs {
         let containers = names.filter_map(|(_, key)| space.containers.get(key));
         for container in containers.filter(|container| is_seen(container)) {
             let from = if *container.name == *first { from } else { "" };
-            for (name, blob) in container.blobs.range::<str, _>((Bound::Included(from), Bound::Unbounded)) {
+            for (name, blob) in
+                container.blobs.range::<str, _>((Bound::Included(from), Bound::Unbounded))
+            {
                 if page.items.len() == max || is_over() {
                     page.next = Some(format!("{}/{name}", container.name));
                     return page;
@@ -110,8 +121,9 @@ impl Blobs {
         page
     }
 
-    /// Blobs of a container with this prefix, from `marker` on (which is itself listed). With a delimiter, names that contain it after the
-    /// prefix are grouped into one prefix entry; the listing skips those blobs without reading them.
+    /// Blobs of a container with this prefix, from `marker` on (which is itself listed). With a
+    /// delimiter, names that contain it after the prefix are grouped into one prefix entry; the
+    /// listing skips those blobs without reading them.
     pub fn list_blobs(
         &self,
         account: AccountId,

@@ -1,8 +1,9 @@
 //! Lists all referenced content in bounded pages, for the garbage collection and repair of chunks.
 //!
-//! The state changes between pages. Content that is committed from staged blocks is not missed: an account's blocks come before its blobs.
-//! A blob that is composed from its own committed blocks stays in its place. Any other operation that gives old content a new name must
-//! first adopt the chunks, which resets their age so that the garbage collector keeps them.
+//! The state changes between pages. Content that is committed from staged blocks is not missed: an
+//! account's blocks come before its blobs. A blob that is composed from its own committed blocks
+//! stays in its place. Any other operation that gives old content a new name must first adopt the
+//! chunks, which resets their age so that the garbage collector keeps them.
 
 use super::{Blobs, COPIES_DEFAULT, Space};
 use lote_types::content::Manifest;
@@ -51,8 +52,13 @@ struct Page {
 }
 
 impl Blobs {
-    /// Returns the manifests of about `max` records starting at `from`, and the cursor of the next page if there is one.
-    pub fn manifests(&self, from: &ManifestCursor, max: usize) -> (Vec<Referred>, Option<ManifestCursor>) {
+    /// Returns the manifests of about `max` records starting at `from`, and the cursor of the next
+    /// page if there is one.
+    pub fn manifests(
+        &self,
+        from: &ManifestCursor,
+        max: usize,
+    ) -> (Vec<Referred>, Option<ManifestCursor>) {
         let mut page = Page { left: max, copies: COPIES_DEFAULT, found: Vec::new() };
         let mut from = from.clone();
         let first = from.account.map_or(Bound::Unbounded, Bound::Included);
@@ -74,14 +80,17 @@ impl Space {
         let mut from = from.clone();
         if from.stage == Stage::Blocks {
             for (key, set) in self.sets.range(from.key..) {
-                let container = self.containers.get(&set.container).map_or("", |container| &container.name);
+                let container =
+                    self.containers.get(&set.container).map_or("", |container| &container.name);
                 let names = (container, Some(&*set.blob));
-                let next = page.take(*key, names, &set.blocks, &from, |block| [Some(block.content), None]);
+                let next =
+                    page.take(*key, names, &set.blocks, &from, |block| [Some(block.content), None]);
                 if next.is_some() {
                     return next;
                 }
             }
-            from = ManifestCursor { account: from.account, stage: Stage::Blobs, key: 0, after: None };
+            from =
+                ManifestCursor { account: from.account, stage: Stage::Blobs, key: 0, after: None };
         }
         for (key, container) in self.containers.range(from.key..) {
             let next = page.take(*key, (&container.name, None), &container.blobs, &from, |blob| {
@@ -96,8 +105,8 @@ impl Space {
 }
 
 impl Page {
-    /// Fills the page from one block set or container, and returns a cursor if entries remain. `names` has the container's name and, for a
-    /// block set, the blob's name.
+    /// Fills the page from one block set or container, and returns a cursor if entries remain.
+    /// `names` has the container's name and, for a block set, the blob's name.
     fn take<T>(
         &mut self,
         key: u64,
@@ -117,8 +126,14 @@ impl Page {
         let bound = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         for (name, record) in records.range::<str, _>((bound, Bound::Unbounded)) {
             if self.left == 0 {
-                // The cursor stores the last listed name, so it stays valid when entries are added between pages.
-                return Some(ManifestCursor { account: from.account, stage: from.stage, key, after });
+                // The cursor stores the last listed name, so it stays valid when entries are added
+                // between pages.
+                return Some(ManifestCursor {
+                    account: from.account,
+                    stage: from.stage,
+                    key,
+                    after,
+                });
             }
             self.left -= 1;
             let copies = self.copies;

@@ -1,7 +1,7 @@
 //! Which person owns a container, and how much each person stores.
 //!
-//! The format of a container's row is frozen, so the owner is stored in the container's metadata. These metadata names contain a capital
-//! letter, so no request can set them.
+//! The format of a container's row is frozen, so the owner is stored in the container's metadata.
+//! These metadata names contain a capital letter, so no request can set them.
 
 use super::{BlobAction, Blobs, BlockSet, Container, Metadata};
 use crate::state::folders::CONTAINERS as RESULTS;
@@ -18,7 +18,8 @@ impl Container {
         self.metadata.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the container holds snapshots of folders or their results, whose versions share most of their chunks.
+    /// Whether the container holds snapshots of folders or their results, whose versions share most
+    /// of their chunks.
     pub fn holds_trees(&self) -> bool {
         self.name.starts_with(SNAPSHOTS) || self.name.starts_with(RESULTS)
     }
@@ -62,9 +63,14 @@ impl BlockSet {
 
 impl Blobs {
     /// The containers of all users with this name.
-    pub fn containers_of(&self, account: AccountId, person: &str) -> impl Iterator<Item = &Container> {
+    pub fn containers_of(
+        &self,
+        account: AccountId,
+        person: &str,
+    ) -> impl Iterator<Item = &Container> {
         let spaces = self.spaces.get(&account).into_iter();
-        let all = spaces.flat_map(|space| space.names.values().filter_map(|key| space.containers.get(key)));
+        let all = spaces
+            .flat_map(|space| space.names.values().filter_map(|key| space.containers.get(key)));
         all.filter(move |container| container.owner_name() == Some(person))
     }
 
@@ -75,10 +81,14 @@ impl Blobs {
         container: &'a Container,
     ) -> impl Iterator<Item = (&'a str, &'a BlockSet)> {
         let space = self.spaces.get(&account);
-        container.staged.iter().filter_map(move |(name, set)| Some((&**name, space?.sets.get(set)?)))
+        container
+            .staged
+            .iter()
+            .filter_map(move |(name, set)| Some((&**name, space?.sets.get(set)?)))
     }
 
-    /// The bytes of the blobs and staged blocks in this user's containers. Equal content counts each time.
+    /// The bytes of the blobs and staged blocks in this user's containers. Equal content counts
+    /// each time.
     pub fn bytes_of(&self, account: AccountId, person: &str) -> u64 {
         self.bytes_in(account, self.containers_of(account, person))
     }
@@ -91,9 +101,15 @@ impl Blobs {
         )
     }
 
-    fn bytes_in<'a>(&'a self, account: AccountId, containers: impl Iterator<Item = &'a Container>) -> u64 {
+    fn bytes_in<'a>(
+        &'a self,
+        account: AccountId,
+        containers: impl Iterator<Item = &'a Container>,
+    ) -> u64 {
         let lengths = containers.flat_map(|container| {
-            self.staged_in(account, container).map(|(_, set)| set.bytes()).chain([container.blobs.bytes()])
+            self.staged_in(account, container)
+                .map(|(_, set)| set.bytes())
+                .chain([container.blobs.bytes()])
         });
         lengths.fold(0, u64::saturating_add)
     }
@@ -101,12 +117,13 @@ impl Blobs {
     /// The bytes that a new blob of this name replaces: the old blob, and its staged blocks.
     pub fn bytes_under(&self, account: AccountId, container: &str, blob: &str) -> u64 {
         let old = self.blob(account, container, blob).map_or(0, |old| old.content.length);
-        let staged = self.staged(account, container, blob).ok().flatten().map_or(0, BlockSet::bytes);
+        let staged =
+            self.staged(account, container, blob).ok().flatten().map_or(0, BlockSet::bytes);
         old.saturating_add(staged)
     }
 
-    /// The content of the blobs and staged blocks in this user's containers that [hold trees](Container::holds_trees). `except` names a
-    /// container and a blob to leave out.
+    /// The content of the blobs and staged blocks in this user's containers that [hold
+    /// trees](Container::holds_trees). `except` names a container and a blob to leave out.
     pub fn tree_contents_of(
         &self,
         account: AccountId,
@@ -114,13 +131,16 @@ impl Blobs {
         except: Option<(&str, &str)>,
     ) -> Vec<Manifest> {
         let mut contents = Vec::new();
-        for container in self.containers_of(account, person).filter(|container| container.holds_trees()) {
+        for container in
+            self.containers_of(account, person).filter(|container| container.holds_trees())
+        {
             let counts = |name: &str| except != Some((&container.name, name));
             let blobs = container.blobs.iter().filter(|(name, _)| counts(name));
             contents.extend(blobs.map(|(_, blob)| blob.content));
 
             let sets = self.staged_in(account, container).filter(|(name, _)| counts(name));
-            contents.extend(sets.flat_map(|(_, set)| set.blocks.values()).map(|block| block.content));
+            contents
+                .extend(sets.flat_map(|(_, set)| set.blocks.values()).map(|block| block.content));
         }
         contents
     }
@@ -137,9 +157,9 @@ impl Blobs {
         };
         let staged = self.staged(account, container, blob).ok()?;
         let replaced = match action {
-            BlobAction::Stage { id, .. } => {
-                staged.and_then(|set| set.blocks.get(id.as_str())).map_or(0, |block| block.content.length)
-            }
+            BlobAction::Stage { id, .. } => staged
+                .and_then(|set| set.blocks.get(id.as_str()))
+                .map_or(0, |block| block.content.length),
             BlobAction::Append { .. } => {
                 self.blob(account, container, blob).map_or(0, |old| old.content.length)
             }

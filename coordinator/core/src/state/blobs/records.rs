@@ -1,4 +1,5 @@
-//! Records in memory and their rows in the store. A row has the same data as its record, plus the names by which the record is looked up.
+//! Records in memory and their rows in the store. A row has the same data as its record, plus the
+//! names by which the record is looked up.
 
 use super::super::reply::Version;
 use super::by_name::ByName;
@@ -30,7 +31,8 @@ pub struct Headers {
     pub content_md5: Option<[u8; 16]>,
 }
 
-/// A stored access policy: the permissions and expiry of the shared access signatures that refer to it.
+/// A stored access policy: the permissions and expiry of the shared access signatures that refer to
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessPolicy {
     pub id: String,
@@ -80,7 +82,8 @@ pub struct Blob {
     pub created: Timestamp,
     pub version: Version,
     pub content: Manifest,
-    /// The file that lists the ids and lengths of the committed blocks; `None` if the blob was not built from blocks.
+    /// The file that lists the ids and lengths of the committed blocks; `None` if the blob was not
+    /// built from blocks.
     pub blocks: Option<Box<Manifest>>,
     pub metadata: Box<[(String, String)]>,
     pub(super) content_md5: Option<[u8; 16]>,
@@ -126,7 +129,8 @@ impl Blob {
     }
 
     pub(super) fn set_lease(&mut self, lease: Option<Lease>) {
-        let others = self.extras.iter().filter(|extra| !matches!(extra, BlobExtra::Lease(_))).cloned();
+        let others =
+            self.extras.iter().filter(|extra| !matches!(extra, BlobExtra::Lease(_))).cloned();
         self.extras = others.chain(lease.map(BlobExtra::Lease)).collect();
     }
 

@@ -23,7 +23,9 @@ impl Space {
     }
 
     pub(super) fn has_work(&self, now: Timestamp) -> bool {
-        !self.dead_sets.is_empty() || !self.dead_containers.is_empty() || self.expired(now).is_some()
+        !self.dead_sets.is_empty()
+            || !self.dead_containers.is_empty()
+            || self.expired(now).is_some()
     }
 
     /// Removes one batch of rows. Returns whether more remain.
@@ -55,7 +57,8 @@ impl Space {
         }
     }
 
-    /// Removes one row of a deleted container: first its block sets and blobs, and the container's own row last.
+    /// Removes one row of a deleted container: first its block sets and blobs, and the container's
+    /// own row last.
     fn sweep_container(&mut self, key: u64, rows: &mut Rows) {
         let Some(container) = self.containers.get_mut(&key) else {
             self.dead_containers.remove(&key);

@@ -64,7 +64,8 @@ impl Rig {
         let mut found = Vec::new();
         let mut marker = String::new();
         loop {
-            let page = self.blobs.list_blobs(ACCOUNT, container, prefix, delimiter, &marker, 2).unwrap();
+            let page =
+                self.blobs.list_blobs(ACCOUNT, container, prefix, delimiter, &marker, 2).unwrap();
             found.extend(page.items.iter().map(|item| item.name().to_owned()));
             match page.next {
                 Some(next) => marker = next,
@@ -99,7 +100,12 @@ fn put(container: &str, blob: &str, n: u64) -> BlobAction {
 }
 
 fn stage(container: &str, blob: &str, id: &str, n: u64) -> BlobAction {
-    BlobAction::Stage { container: container.into(), blob: blob.into(), id: id.into(), content: manifest(n) }
+    BlobAction::Stage {
+        container: container.into(),
+        blob: blob.into(),
+        id: id.into(),
+        content: manifest(n),
+    }
 }
 
 fn commit(container: &str, blob: &str, generation: u64) -> BlobAction {
@@ -143,8 +149,10 @@ fn conditions_are_judged_on_apply() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
     let only_new = || Condition { if_none_match: Some(vec!["*".into()]), ..Condition::default() };
-    let only =
-        |version: Version| Condition { if_match: Some(vec![version.etag_text()]), ..Condition::default() };
+    let only = |version: Version| Condition {
+        if_match: Some(vec![version.etag_text()]),
+        ..Condition::default()
+    };
     let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, only_new())) else { panic!() };
     assert_eq!(rig.code(put_if("c", "b", 2, only_new())), Err(RefusalCode::BlobAlreadyExists));
     let Ok(Outcome::Blob(second)) = rig.apply(put_if("c", "b", 3, only(first))) else { panic!() };
@@ -169,7 +177,9 @@ fn conditions_are_judged_on_apply() {
 fn a_change_of_tags_keeps_the_etag_and_is_not_overwritten() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
-    let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, Condition::default())) else { panic!() };
+    let Ok(Outcome::Blob(first)) = rig.apply(put_if("c", "b", 1, Condition::default())) else {
+        panic!()
+    };
     let before = rig.blobs.blob(ACCOUNT, "c", "b").unwrap().metadata.to_vec();
     let swap = |keeps_etag| BlobAction::SwapMetadata {
         container: "c".into(),
@@ -193,7 +203,8 @@ fn a_commit_takes_exactly_what_it_was_composed_from() {
     assert_eq!(rig.code(stage("c", "b", "AAAAAA==", 2)), Err(RefusalCode::InvalidBlobOrBlock));
     assert_eq!(rig.blobs.blob(ACCOUNT, "c", "b"), Err(RefusalCode::BlobNotFound));
     let generation = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap().generation;
-    // Staging a block after the list was composed makes the commit fail, even if the block's id is not new.
+    // Staging a block after the list was composed makes the commit fail, even if the block's id is
+    // not new.
     rig.apply(stage("c", "b", "AAAB", 3)).unwrap();
     assert_eq!(rig.code(commit("c", "b", generation)), Err(RefusalCode::Fenced));
     let set = rig.blobs.staged(ACCOUNT, "c", "b").unwrap().unwrap();
@@ -251,7 +262,8 @@ fn large_things_go_in_bounded_steps() {
 fn listing_by_prefix_and_delimiter() {
     let mut rig = Rig::default();
     rig.apply(create("c")).unwrap();
-    let names = ["a", "a/", "a/1", "a/2", "a/b/3", "a0", "b//x", "ä/1", "ä/2", "z", "z/\u{10FFFF}/1"];
+    let names =
+        ["a", "a/", "a/1", "a/2", "a/b/3", "a0", "b//x", "ä/1", "ä/2", "z", "z/\u{10FFFF}/1"];
     for name in names {
         rig.apply(put("c", name, 1)).unwrap();
     }
@@ -264,7 +276,10 @@ fn listing_by_prefix_and_delimiter() {
     assert_eq!(rig.names("c", "b", Some("//")), ["b//"]);
     assert_eq!(rig.names("c", "ä", None), ["ä/1", "ä/2"]);
     assert_eq!(rig.names("c", "nothing", Some("/")), [""; 0]);
-    assert_eq!(rig.blobs.list_blobs(ACCOUNT, "d", "", None, "", 5), Err(RefusalCode::ContainerNotFound));
+    assert_eq!(
+        rig.blobs.list_blobs(ACCOUNT, "d", "", None, "", 5),
+        Err(RefusalCode::ContainerNotFound)
+    );
     rig.apply(create("d")).unwrap();
     rig.apply(create("ca")).unwrap();
     let list = |prefix, marker, max| {
@@ -292,7 +307,8 @@ fn blobs_are_searched_in_pages() {
         let is_seen = |container: &Container| &*container.name != "e";
         let is_wanted = |container: &Container, _: &Blob| &*container.name != "d";
         let page = rig.blobs.search(ACCOUNT, only, from, (max, is_over), is_seen, is_wanted);
-        let names = page.items.iter().map(|(container, name, _)| format!("{}/{name}", container.name));
+        let names =
+            page.items.iter().map(|(container, name, _)| format!("{}/{name}", container.name));
         (names.collect::<Vec<_>>().join(" "), page.next)
     };
     assert_eq!(search(None, ("", ""), (9, 9)), ("c/a c/b/1 f/a".to_owned(), None));
@@ -311,44 +327,61 @@ fn any_action() -> impl Strategy<Value = BlobAction> {
         1 => Just(Condition { if_match: Some(vec!["*".into()]), ..Condition::default() }),
         1 => Just(Condition { if_match: Some(vec!["0x5".into()]), ..Condition::default() }),
     ];
-    (container, blob, id, condition, 0..21_u8, 0..40_u64).prop_map(|(c, b, id, condition, kind, n)| {
-        let container = c.to_owned();
-        let blob = b.to_owned();
-        match kind {
-            0 | 1 => create(c),
-            2 => BlobAction::ContainerDelete { name: container, condition },
-            3 => BlobAction::ContainerMetadata { name: container, condition, metadata: Vec::new() },
-            4 => put_if(c, b, n, condition),
-            5..=7 => stage(c, b, id, n),
-            8 => commit(c, b, n),
-            9 => BlobAction::Delete { container, blob, condition },
-            10 => BlobAction::SetHeaders {
-                container,
-                blob,
-                condition,
-                headers: Headers { content_type: Some("text/plain".into()), ..Headers::default() },
-            },
-            11 => BlobAction::ContainerPolicies { name: container, condition, policies: policies(n) },
-            12 => put_with(c, b, n, extras(n)),
-            13 => BlobAction::Append { container, blob, condition, base: n, content: manifest(n) },
-            14 | 15 => BlobAction::Sweep,
-            16 | 17 => {
-                let blob = (kind == 16).then_some(blob);
-                let change = match n % 4 {
-                    0 | 1 => LeaseChange::Acquire { id: 7, seconds: (n % 2 == 0).then_some(15) },
-                    2 => LeaseChange::Release { id: 7 },
-                    _ => LeaseChange::Break { after: Some(1) },
-                };
-                BlobAction::Lease { container, blob, condition, change }
+    (container, blob, id, condition, 0..21_u8, 0..40_u64).prop_map(
+        |(c, b, id, condition, kind, n)| {
+            let container = c.to_owned();
+            let blob = b.to_owned();
+            match kind {
+                0 | 1 => create(c),
+                2 => BlobAction::ContainerDelete { name: container, condition },
+                3 => BlobAction::ContainerMetadata {
+                    name: container,
+                    condition,
+                    metadata: Vec::new(),
+                },
+                4 => put_if(c, b, n, condition),
+                5..=7 => stage(c, b, id, n),
+                8 => commit(c, b, n),
+                9 => BlobAction::Delete { container, blob, condition },
+                10 => BlobAction::SetHeaders {
+                    container,
+                    blob,
+                    condition,
+                    headers: Headers {
+                        content_type: Some("text/plain".into()),
+                        ..Headers::default()
+                    },
+                },
+                11 => BlobAction::ContainerPolicies {
+                    name: container,
+                    condition,
+                    policies: policies(n),
+                },
+                12 => put_with(c, b, n, extras(n)),
+                13 => {
+                    BlobAction::Append { container, blob, condition, base: n, content: manifest(n) }
+                }
+                14 | 15 => BlobAction::Sweep,
+                16 | 17 => {
+                    let blob = (kind == 16).then_some(blob);
+                    let change = match n % 4 {
+                        0 | 1 => {
+                            LeaseChange::Acquire { id: 7, seconds: (n % 2 == 0).then_some(15) }
+                        }
+                        2 => LeaseChange::Release { id: 7 },
+                        _ => LeaseChange::Break { after: Some(1) },
+                    };
+                    BlobAction::Lease { container, blob, condition, change }
+                }
+                18 => BlobAction::Holding { lease: 7, action: Box::new(put(c, b, n)) },
+                19 => BlobAction::Service { parts: vec![(container, n.to_string())] },
+                _ => BlobAction::Holding {
+                    lease: 7,
+                    action: Box::new(BlobAction::Delete { container, blob, condition }),
+                },
             }
-            18 => BlobAction::Holding { lease: 7, action: Box::new(put(c, b, n)) },
-            19 => BlobAction::Service { parts: vec![(container, n.to_string())] },
-            _ => BlobAction::Holding {
-                lease: 7,
-                action: Box::new(BlobAction::Delete { container, blob, condition }),
-            },
-        }
-    })
+        },
+    )
 }
 
 /// Returns zero, one or two policies.
@@ -363,8 +396,12 @@ fn policies(n: u64) -> Vec<AccessPolicy> {
 }
 
 fn extras(n: u64) -> Vec<BlobExtra> {
-    let copied =
-        Copied { id: "i".into(), source: "http://h/a/c/b".into(), completed: Timestamp(n), bytes: n };
+    let copied = Copied {
+        id: "i".into(),
+        source: "http://h/a/c/b".into(),
+        completed: Timestamp(n),
+        bytes: n,
+    };
     let all = [BlobExtra::Append { blocks: n as u32 }, BlobExtra::Copied(copied)];
     all.into_iter().skip((n % 3) as usize).collect()
 }
@@ -394,7 +431,8 @@ fn an_append_is_fenced_by_what_it_was_composed_from() {
     };
     let none = Version { etag: 1, modified: Timestamp(0) };
     assert_eq!(rig.code(append(none, 1)), Err(RefusalCode::BlobNotFound));
-    let Ok(Outcome::Blob(made)) = rig.apply(put_with("c", "b", 0, vec![BlobExtra::Append { blocks: 0 }]))
+    let Ok(Outcome::Blob(made)) =
+        rig.apply(put_with("c", "b", 0, vec![BlobExtra::Append { blocks: 0 }]))
     else {
         panic!()
     };
@@ -429,7 +467,8 @@ proptest! {
         }
         for name in ["c", "d"] {
             let action = Box::new(drop_container(name));
-            // Delete both with and without the lease id, because the container may or may not be leased.
+            // Delete both with and without the lease id, because the container may or may not be
+            // leased.
             let _ = rig.apply(BlobAction::Holding { lease: 7, action });
             let _ = rig.apply(drop_container(name));
         }
@@ -485,11 +524,18 @@ fn rows_have_these_bytes() {
         content,
         blocks: Some(Manifest { tree: Tree::Chunk, ..content }),
         metadata: vec![],
-        headers: Headers { content_type: Some("t".into()), content_md5: Some([1; 16]), ..Headers::default() },
+        headers: Headers {
+            content_type: Some("t".into()),
+            content_md5: Some([1; 16]),
+            ..Headers::default()
+        },
     };
-    let set = SetRow { container: 3, blob: "b".into(), generation: 9, last: Timestamp(8), dead: true };
-    let block =
-        BlockRow { id: "QQ==".into(), content: Manifest { tree: Tree::Composed { depth: 2 }, ..content } };
+    let set =
+        SetRow { container: 3, blob: "b".into(), generation: 9, last: Timestamp(8), dead: true };
+    let block = BlockRow {
+        id: "QQ==".into(),
+        content: Manifest { tree: Tree::Composed { depth: 2 }, ..content },
+    };
     let found = [
         hex(records::encode(&container)),
         hex(records::encode(&blob)),
@@ -509,7 +555,10 @@ fn rows_have_these_bytes() {
         01010301620200030101690e687474703a2f2f682f612f632f620303"#]].assert_eq(&found.join("\n"));
     container.deleted = true;
     blob.blocks = None;
-    assert_eq!(records::decode::<ContainerRow>(&records::encode(&container)).unwrap().name, container.name);
+    assert_eq!(
+        records::decode::<ContainerRow>(&records::encode(&container)).unwrap().name,
+        container.name
+    );
     assert_eq!(records::decode::<BlobRow>(&records::encode(&blob)).unwrap().name, blob.name);
 }
 
@@ -522,7 +571,11 @@ fn actions_have_these_bytes() {
     let actions = [
         create("c"),
         drop_container("c"),
-        BlobAction::ContainerMetadata { name: "c".into(), condition: condition.clone(), metadata: vec![] },
+        BlobAction::ContainerMetadata {
+            name: "c".into(),
+            condition: condition.clone(),
+            metadata: vec![],
+        },
         commit("c", "b", 5),
         stage("c", "b", "QQ==", 1),
         delete("c", "b"),
@@ -532,7 +585,12 @@ fn actions_have_these_bytes() {
             condition: condition.clone(),
             metadata: vec![],
         },
-        BlobAction::SetHeaders { container, blob, condition: condition.clone(), headers: Headers::default() },
+        BlobAction::SetHeaders {
+            container,
+            blob,
+            condition: condition.clone(),
+            headers: Headers::default(),
+        },
         BlobAction::Sweep,
         BlobAction::ContainerPolicies {
             name: "c".into(),
@@ -569,7 +627,11 @@ fn actions_have_these_bytes() {
 fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
     let mut rig = Rig::default();
     for container in ["a", "b", "c"] {
-        rig.apply(BlobAction::ContainerCreate { name: container.into(), metadata: Metadata::new() }).unwrap();
+        rig.apply(BlobAction::ContainerCreate {
+            name: container.into(),
+            metadata: Metadata::new(),
+        })
+        .unwrap();
         for n in 0..7_u64 {
             rig.apply(BlobAction::Put {
                 container: container.into(),
@@ -591,7 +653,8 @@ fn pages_of_manifests_of_any_size_hold_each_of_them_once() {
         }
     }
     // A container that is being deleted counts until its rows are gone.
-    rig.apply(BlobAction::ContainerDelete { name: "b".into(), condition: Condition::default() }).unwrap();
+    rig.apply(BlobAction::ContainerDelete { name: "b".into(), condition: Condition::default() })
+        .unwrap();
     let mut all = Vec::new();
     rig.blobs.for_each_manifest(|manifest| all.push(*manifest));
     assert_eq!(all.len(), 3 * 14);

@@ -17,7 +17,8 @@ pub enum NodeChange {
     Reimage(DeallocationOption),
     /// Restarts the node and keeps its files. The option decides what happens to its tasks.
     Reboot(DeallocationOption),
-    /// The node frees its host's capacity but stays in the pool. The option decides what happens to its tasks.
+    /// The node frees its host's capacity but stays in the pool. The option decides what happens to
+    /// its tasks.
     Deallocate(DeallocationOption),
     /// Gives a deallocated node a host again.
     Start,

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct TaskAdd {
     pub spec: TaskSpec,
     pub slots: u16,
-    /// The task's time limit. The API layer has filled in the default if the request omitted the limit.
+    /// The task's time limit. The API layer has filled in the default if the request omitted the
+    /// limit.
     pub max_wall_clock: Span,
     /// How long the task's directory is kept. The API layer has filled in the default here too.
     pub retention: Span,
@@ -29,8 +30,8 @@ impl TaskAdd {
     }
 }
 
-/// An array of tasks, one per number, with the number as its id. The tasks are identical, except that the number replaces `{}`
-/// ([`TaskArray::spec`]).
+/// An array of tasks, one per number, with the number as its id. The tasks are identical, except
+/// that the number replaces `{}` ([`TaskArray::spec`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskArray {
     pub numbers: SteppedRange,

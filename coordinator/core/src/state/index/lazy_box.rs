@@ -1,4 +1,5 @@
-//! A box that allocates at the first write. A coordinator keeps every ended job in memory, and most indexes of most jobs stay empty.
+//! A box that allocates at the first write. A coordinator keeps every ended job in memory, and most
+//! indexes of most jobs stay empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -66,8 +67,14 @@ mod tests {
         w.terminate("j").unwrap();
         for cluster in [&w.cluster, &w.reload()] {
             let job = &cluster.jobs[&key];
-            assert!(job.dependencies.0.is_none() && job.superseded.0.is_none() && job.arrays.0.is_none());
-            assert!(job.dependent.0.is_none() && job.failed.0.is_none() && job.past_times.0.is_none());
+            assert!(
+                job.dependencies.0.is_none()
+                    && job.superseded.0.is_none()
+                    && job.arrays.0.is_none()
+            );
+            assert!(
+                job.dependent.0.is_none() && job.failed.0.is_none() && job.past_times.0.is_none()
+            );
         }
         assert!(
             size_of::<Job>() <= 768,

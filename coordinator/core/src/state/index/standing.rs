@@ -70,7 +70,9 @@ impl TaskIndexEntry {
                 standing.shown = ShownState::Running;
                 standing.held = Some((node, Hold::Running));
             }
-            TaskPlace::Completed { result: TaskResult::Success } => standing.shown = ShownState::Succeeded,
+            TaskPlace::Completed { result: TaskResult::Success } => {
+                standing.shown = ShownState::Succeeded
+            }
             TaskPlace::Completed { result: TaskResult::Failure } => {
                 standing.shown = ShownState::Failed;
                 standing.failed = Some(task.ended.unwrap_or_default());
@@ -104,7 +106,8 @@ impl TaskCounts {
 }
 
 impl Job {
-    /// Adds a task to its job's indexes, or removes it. If the task `stays` on its node, `held` is left unchanged.
+    /// Adds a task to its job's indexes, or removes it. If the task `stays` on its node, `held` is
+    /// left unchanged.
     fn shift(&mut self, key: TaskKey, standing: &TaskIndexEntry, enter: bool, stays: bool) {
         self.record.counts.shift(standing.shown, standing.slots, enter);
         if let Some(superseded) = self.superseded.allocated() {
@@ -133,7 +136,8 @@ impl Job {
                 if class.is_empty() {
                     self.ready.remove(&standing.slots);
                 }
-                // Clear the empty B-tree to free its root node, which would otherwise stay allocated as long as the job is stored.
+                // Clear the empty B-tree to free its root node, which would otherwise stay
+                // allocated as long as the job is stored.
                 if self.ready.is_empty() {
                     self.ready.clear();
                 }
@@ -176,7 +180,8 @@ impl Node {
 }
 
 impl Cluster {
-    /// Updates the indexes after a task changed from `before` to `after`; `None`: the task does not exist.
+    /// Updates the indexes after a task changed from `before` to `after`; `None`: the task does not
+    /// exist.
     pub(in crate::state) fn move_standing(
         &mut self,
         key: TaskKey,

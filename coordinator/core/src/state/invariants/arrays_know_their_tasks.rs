@@ -1,5 +1,5 @@
-//! Checks that arrays can be rebuilt from their rows: a task without its own row is unchanged since it was added, and every segment
-//! (stretch) of an array has the right task count and is not empty.
+//! Checks that arrays can be rebuilt from their rows: a task without its own row is unchanged since
+//! it was added, and every segment (stretch) of an array has the right task count and is not empty.
 
 use super::super::command::CursorKey;
 use super::{Cluster, PreviousState};

@@ -1,5 +1,6 @@
-//! Checks that a completed task stays unchanged until a user deletes it or reactivates it, which changes its version (`task-execution.md`
-//! §15.5). No late report, lost node or multi-step operation may reopen the task.
+//! Checks that a completed task stays unchanged until a user deletes it or reactivates it, which
+//! changes its version (`task-execution.md` §15.5). No late report, lost node or multi-step
+//! operation may reopen the task.
 
 use super::super::cluster::Cluster;
 use super::super::records::TaskPlace;

@@ -1,5 +1,6 @@
-//! Checks that every count and index matches the value recomputed from the records: task counts and queues of jobs, loads of nodes, node
-//! counts of pools, active jobs of accounts, deadlines of retries.
+//! Checks that every count and index matches the value recomputed from the records: task counts and
+//! queues of jobs, loads of nodes, node counts of pools, active jobs of accounts, deadlines of
+//! retries.
 
 use super::super::cluster::Cluster;
 use super::super::index::{Deadline, Hold, ManagerTaskStatus, NodeCounts, NodeLoad, ShownState};
@@ -14,7 +15,8 @@ use crate::state::people::quotas::Queued;
 use lote_types::model::{AccountId, JobKey, JobState, NodeKey, PoolKey, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A job's counts and indexes, for comparison. Tasks are in key order, because the check scans them in that order.
+/// A job's counts and indexes, for comparison. Tasks are in key order, because the check scans them
+/// in that order.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JobIndexes {
     counts: TaskCounts,
@@ -38,7 +40,8 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
     let mut jobs: BTreeMap<JobKey, JobIndexes> = BTreeMap::new();
     let mut loads: BTreeMap<NodeKey, (NodeLoad, TaskSet)> = BTreeMap::new();
     let mut due = BTreeSet::new();
-    // Process the tasks in chunks per job, which is faster because a job's tasks are mostly adjacent.
+    // Process the tasks in chunks per job, which is faster because a job's tasks are mostly
+    // adjacent.
     for of_job in tasks.chunk_by(|one, next| one.job == next.job) {
         let Some(job_key) = of_job.first().map(|task| task.job) else { continue };
         let job = jobs.entry(job_key).or_default();
@@ -47,8 +50,11 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         for task in of_job {
             count(&mut job.counts, task);
             if let Some(manager) = manager.filter(|manager| manager.task == task.key) {
-                let expected = ManagerTaskStatus { task: task.key, ready: task.ready, began: task.began };
-                ensure(manager == expected, || format!("job {job_key} has {manager:?}, not {expected:?}"))?;
+                let expected =
+                    ManagerTaskStatus { task: task.key, ready: task.ready, began: task.began };
+                ensure(manager == expected, || {
+                    format!("job {job_key} has {manager:?}, not {expected:?}")
+                })?;
             } else if task.ready && cluster.instances(task.key).is_some() {
                 job.ready_gangs.insert(task.key);
             } else if task.ready {
@@ -62,10 +68,12 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             let slots = u32::from(task.slots);
             match hold {
                 Hold::Assigned => {
-                    (load.assigned, load.assigned_slots) = (load.assigned + 1, load.assigned_slots + slots)
+                    (load.assigned, load.assigned_slots) =
+                        (load.assigned + 1, load.assigned_slots + slots)
                 }
                 Hold::Running => {
-                    (load.running, load.running_slots) = (load.running + 1, load.running_slots + slots)
+                    (load.running, load.running_slots) =
+                        (load.running + 1, load.running_slots + slots)
                 }
                 Hold::Closing => load.closing += 1,
             }
@@ -103,7 +111,9 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
             live: job.live,
             used_slots: job.used_slots,
         };
-        ensure(found == expected, || format!("job {key} has {found:?}, its tasks give {expected:?}"))?;
+        ensure(found == expected, || {
+            format!("job {key} has {found:?}, its tasks give {expected:?}")
+        })?;
         ensure(job.queued.as_deref() == cluster.queue_entry(job).as_ref(), || {
             format!("job {key} is queued as {:?}", job.queued)
         })?;
@@ -113,7 +123,9 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         let key = &node.record.key;
         let expected = loads.remove(key).unwrap_or_default();
         let open = subtasks.remove(key).unwrap_or_default();
-        ensure(node.subtasks == open, || format!("node {key} has {:?}, not {open:?}", node.subtasks))?;
+        ensure(node.subtasks == open, || {
+            format!("node {key} has {:?}, not {open:?}", node.subtasks)
+        })?;
         let found = (node.load, node.held.clone());
         ensure(found == expected, || format!("node {key} has {found:?}, tasks give {expected:?}"))?;
     }
@@ -124,8 +136,12 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
         _ => None,
     }));
     check_chores(cluster)?;
-    let retries: BTreeSet<_> =
-        cluster.deadlines.iter().filter(|(_, what)| matches!(what, Deadline::Retry(_))).copied().collect();
+    let retries: BTreeSet<_> = cluster
+        .deadlines
+        .iter()
+        .filter(|(_, what)| matches!(what, Deadline::Retry(_)))
+        .copied()
+        .collect();
     ensure(retries == due, || format!("retries due {retries:?}, tasks give {due:?}"))?;
     check_nodes(cluster)?;
     check_followers(cluster)?;
@@ -152,7 +168,9 @@ fn check_chores(cluster: &Cluster) -> Result<(), String> {
         let open = (*job.open_chores).clone();
         let found = JobChoreIndexes { chores, open, owed: (*job.owed_releases).clone() };
         let expected = of_jobs.remove(key).unwrap_or_default();
-        ensure(found == expected, || format!("job {key} has {found:?}, its chores give {expected:?}"))?;
+        ensure(found == expected, || {
+            format!("job {key} has {found:?}, its chores give {expected:?}")
+        })?;
     }
     ensure(of_jobs.is_empty(), || format!("chores of jobs that do not exist: {of_jobs:?}"))?;
     for node in cluster.nodes.values() {
@@ -189,9 +207,13 @@ fn check_nodes(cluster: &Cluster) -> Result<(), String> {
     for (key, pool) in &cluster.pools {
         let expected = pools.remove(key).unwrap_or_default();
         let found = (pool.counts, pool.leaving, pool.nodes.clone());
-        ensure(found == expected, || format!("pool {key} has {found:?}, its nodes give {expected:?}"))?;
+        ensure(found == expected, || {
+            format!("pool {key} has {found:?}, its nodes give {expected:?}")
+        })?;
         let listed: BTreeSet<_> = pool.in_order.values().copied().collect();
-        ensure(listed == pool.nodes, || format!("pool {key} lists {listed:?} of {:?}", pool.nodes))?;
+        ensure(listed == pool.nodes, || {
+            format!("pool {key} lists {listed:?} of {:?}", pool.nodes)
+        })?;
     }
     ensure(pools.is_empty(), || format!("nodes of pools that do not exist: {pools:?}"))
 }
@@ -221,7 +243,9 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
             });
             jobs.copied().collect::<BTreeSet<_>>()
         });
-        ensure(account.jobs_by_end == by_end, || format!("the jobs of account {id} by their ends"))?;
+        ensure(account.jobs_by_end == by_end, || {
+            format!("the jobs of account {id} by their ends")
+        })?;
         let mut groups = JobSearchIndex::default();
         for job in account.jobs.values().filter_map(|key| cluster.jobs.get(key)) {
             groups.note((&job.record, &job.owner), None, Some(end_of(&job.record)));
@@ -242,7 +266,9 @@ fn check_quota_counts(cluster: &Cluster) -> Result<(), String> {
             format!("account {id} counts {:?}, has {queued:?}", account.queued)
         })?;
         let found = account.jobs_active;
-        ensure(found == expected, || format!("account {id} counts {found} active jobs, has {expected}"))?;
+        ensure(found == expected, || {
+            format!("account {id} counts {found} active jobs, has {expected}")
+        })?;
     }
     Ok(())
 }

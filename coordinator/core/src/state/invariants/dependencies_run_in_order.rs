@@ -1,4 +1,5 @@
-//! Checks that a task in the state `Dependent` has an unsatisfied dependency, and that an assigned task has no such dependency.
+//! Checks that a task in the state `Dependent` has an unsatisfied dependency, and that an assigned
+//! task has no such dependency.
 
 use super::{Cluster, PreviousState, TaskPlace, TaskRecord, TaskSummary, ensure};
 
@@ -12,7 +13,8 @@ pub(super) fn check(
     let open = job.dependencies.open_by_definition(task.key);
     let key = task.key;
     match task.place {
-        // The task waits for a start condition; the invariant `start_conditions_are_kept` checks this case.
+        // The task waits for a start condition; the invariant `start_conditions_are_kept` checks
+        // this case.
         TaskPlace::Dependent if !open && job.record.spec.start.is_some() => Ok(()),
         TaskPlace::Dependent => {
             ensure(open, || format!("task {key} waits for others, all of which satisfied"))?;

@@ -1,5 +1,5 @@
-//! Checks that every active task has a wait reason and no other task does. A task that waits only for the dispatcher must be in the
-//! dispatcher's queue.
+//! Checks that every active task has a wait reason and no other task does. A task that waits only
+//! for the dispatcher must be in the dispatcher's queue.
 
 use super::super::query::WaitReason;
 use super::super::records::TaskPlace;

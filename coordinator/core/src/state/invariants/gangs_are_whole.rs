@@ -1,8 +1,10 @@
-//! A multi-node task has either all its nodes, each once, or no node. Its main command is assigned only after the coordination command has
-//! returned on every node. An attempt begins only when nothing of the previous attempt is left (`task-execution.md` §13).
+//! A multi-node task has either all its nodes, each once, or no node. Its main command is assigned
+//! only after the coordination command has returned on every node. An attempt begins only when
+//! nothing of the previous attempt is left (`task-execution.md` §13).
 //!
-//! Not a violation: subtasks that have ended while the task still runs. Processes that a coordination command left running may end, and
-//! while the primary is asked to give the task back another node may be gone already.
+//! Not a violation: subtasks that have ended while the task still runs. Processes that a
+//! coordination command left running may end, and while the primary is asked to give the task back
+//! another node may be gone already.
 
 use super::super::cluster::Cluster;
 use super::super::records::{SubtaskPlace, SubtaskRecord, TaskPlace};
@@ -11,7 +13,8 @@ use std::collections::BTreeSet;
 
 pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> {
     for (key, gang) in &cluster.gangs {
-        let task = cluster.task(*key).ok_or_else(|| format!("task {key} has nodes and is not there"))?;
+        let task =
+            cluster.task(*key).ok_or_else(|| format!("task {key} has nodes and is not there"))?;
         let key = *key;
         let instances = gang.record.instances;
         let subtasks: Vec<&SubtaskRecord> = cluster.subtasks_of(key).collect();
@@ -23,18 +26,26 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
                 )
             })?;
         }
-        let are = |allowed: &[SubtaskPlace]| subtasks.iter().all(|subtask| allowed.contains(&subtask.place));
+        let are = |allowed: &[SubtaskPlace]| {
+            subtasks.iter().all(|subtask| allowed.contains(&subtask.place))
+        };
         use SubtaskPlace::{Assigned, Coordinated, Ended, Ending, Held, Running};
         let fits = match task.place {
             TaskPlace::Preparing { .. } => are(&[Held]),
-            TaskPlace::Coordinating { launched: false, .. } => are(&[Assigned, Running, Coordinated, Ended]),
+            TaskPlace::Coordinating { launched: false, .. } => {
+                are(&[Assigned, Running, Coordinated, Ended])
+            }
             TaskPlace::Running { .. } if cluster.is_exit_unconfirmed(key) => {
                 are(&[Coordinated, Ending, Ended])
             }
-            TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } => are(&[Coordinated, Ended]),
+            TaskPlace::Coordinating { .. } | TaskPlace::Running { .. } => {
+                are(&[Coordinated, Ended])
+            }
             TaskPlace::Assigned { .. } => false,
             _ => {
-                ensure(are(&[Ending, Ended]), || format!("task {key} is {:?}: {subtasks:?}", task.place))?;
+                ensure(are(&[Ending, Ended]), || {
+                    format!("task {key} is {:?}: {subtasks:?}", task.place)
+                })?;
                 continue;
             }
         };
@@ -51,7 +62,9 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         })?;
     }
     for subtask in cluster.all_subtasks() {
-        ensure(cluster.task(subtask.task).is_some(), || format!("subtask {} has no task", subtask.key))?;
+        ensure(cluster.task(subtask.task).is_some(), || {
+            format!("subtask {} has no task", subtask.key)
+        })?;
     }
     Ok(())
 }

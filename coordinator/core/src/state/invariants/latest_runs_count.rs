@@ -8,7 +8,8 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
     for job in cluster.retries.keys().filter_map(|first| cluster.job(*first)) {
         let runs = cluster.all_jobs().filter(|run| run.first_run() == job.key);
         let tasks = runs.flat_map(|run| cluster.tasks_of(run.key, None));
-        let latest: BTreeMap<_, _> = tasks.map(|task| (task.id.clone(), TaskIndexEntry::of(task))).collect();
+        let latest: BTreeMap<_, _> =
+            tasks.map(|task| (task.id.clone(), TaskIndexEntry::of(task))).collect();
         let mut expected = TaskCounts::default();
         latest.values().for_each(|task| expected.shift(task.shown, task.slots, true));
         let found = cluster.latest_counts(job);

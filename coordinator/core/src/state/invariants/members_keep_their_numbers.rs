@@ -1,6 +1,7 @@
-//! Only coordinators have member numbers. Each number is unique and stable, except that a coordinator gets a new number when it becomes the
-//! only coordinator after a recovery. Numbers are never reused, or Raft would mistake a new member for an earlier voter. The counts of
-//! members and tokens stay within their limits.
+//! Only coordinators have member numbers. Each number is unique and stable, except that a
+//! coordinator gets a new number when it becomes the only coordinator after a recovery. Numbers are
+//! never reused, or Raft would mistake a new member for an earlier voter. The counts of members and
+//! tokens stay within their limits.
 
 use super::super::cluster::Cluster;
 use super::super::members::{COORDINATORS_MAX, MEMBERS_MAX, TOKENS_MAX};
@@ -13,16 +14,23 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     for member in cluster.members() {
         let peer = &member.peer;
         let Some(number) = member.member else {
-            ensure(member.role == MemberRole::Worker, || format!("coordinator {peer} has no number"))?;
+            ensure(member.role == MemberRole::Worker, || {
+                format!("coordinator {peer} has no number")
+            })?;
             continue;
         };
-        ensure(member.role == MemberRole::Coordinator, || format!("worker {peer} has number {number}"))?;
-        ensure(seen.insert(number), || format!("number {number} is given twice, to {peer} as well"))?;
+        ensure(member.role == MemberRole::Coordinator, || {
+            format!("worker {peer} has number {number}")
+        })?;
+        ensure(seen.insert(number), || {
+            format!("number {number} is given twice, to {peer} as well")
+        })?;
         let last = cluster.membership.last_member;
         ensure(number <= last, || format!("{peer} has number {number}, the last given is {last}"))?;
         match before.numbers.get(peer) {
             Some(old) if *old == number => {}
-            // Allow a changed number: the coordinator may have been removed and readmitted between two checks.
+            // Allow a changed number: the coordinator may have been removed and readmitted between
+            // two checks.
             Some(_) if !before.every_step => {}
             Some(old) => {
                 let alone = cluster.coordinators().count() == 1 && number > before.last_number;
@@ -30,7 +38,9 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
             }
             None => {
                 let last = before.last_number;
-                ensure(number > last, || format!("{peer} got number {number}; {last} had been given"))?;
+                ensure(number > last, || {
+                    format!("{peer} got number {number}; {last} had been given")
+                })?;
             }
         }
     }

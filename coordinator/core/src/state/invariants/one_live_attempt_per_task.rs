@@ -1,8 +1,9 @@
-//! At most one node holds a task, a preparation or a release, and the next attempt is assigned only when no node holds the previous attempt
-//! (`task-execution.md` §15.2). This file checks the records; the simulator checks the same for processes.
+//! At most one node holds a task, a preparation or a release, and the next attempt is assigned only
+//! when no node holds the previous attempt (`task-execution.md` §15.2). This file checks the
+//! records; the simulator checks the same for processes.
 //!
-//! Not a violation: an attempt of a *deleted* task that its node has not ended yet; a task added under the same name is
-//! another task.
+//! Not a violation: an attempt of a *deleted* task that its node has not ended yet; a task added
+//! under the same name is another task.
 
 use super::{Observation, ensure};
 use lote_types::model::{NodeKey, TaskKey};
@@ -41,8 +42,13 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
     for subtask in cluster.all_subtasks().filter(|subtask| subtask.is_out()) {
         let holder = holders.remove(&subtask.key);
         ensure(holder == Some(subtask.node), || {
-            format!("subtask {} is out on node {}, the nodes say {holder:?}", subtask.key, subtask.node)
+            format!(
+                "subtask {} is out on node {}, the nodes say {holder:?}",
+                subtask.key, subtask.node
+            )
         })?;
     }
-    ensure(holders.is_empty(), || format!("nodes hold tasks that say otherwise or do not exist: {holders:?}"))
+    ensure(holders.is_empty(), || {
+        format!("nodes hold tasks that say otherwise or do not exist: {holders:?}")
+    })
 }

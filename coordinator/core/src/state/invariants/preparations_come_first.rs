@@ -1,5 +1,6 @@
-//! If a job's preparation must succeed first, its tasks are assigned only to nodes where it succeeded (`task-execution.md` §11). Every
-//! preparation or release task (chore) belongs to an existing job and, while unfinished, is on an existing node.
+//! If a job's preparation must succeed first, its tasks are assigned only to nodes where it
+//! succeeded (`task-execution.md` §11). Every preparation or release task (chore) belongs to an
+//! existing job and, while unfinished, is on an existing node.
 
 use super::super::cluster::Cluster;
 use super::super::records::{ChoreKind, ChorePlace, TaskPlace};
@@ -22,7 +23,8 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
         return Ok(());
     }
     for task in cluster.all_tasks() {
-        let Some(preparation) = cluster.job(task.job).and_then(|job| job.spec.preparation.as_ref()) else {
+        let Some(preparation) = cluster.job(task.job).and_then(|job| job.spec.preparation.as_ref())
+        else {
             continue;
         };
         let (TaskPlace::Assigned { node, .. }
@@ -33,7 +35,8 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
             continue;
         };
         let place = prepared.get(&(task.job, node));
-        let succeeded = matches!(place, Some(ChorePlace::Completed { result: TaskResult::Success }));
+        let succeeded =
+            matches!(place, Some(ChorePlace::Completed { result: TaskResult::Success }));
         ensure(succeeded || !preparation.wait_for_success, || {
             format!("task {} is given to node {node}, whose preparation is {place:?}", task.key)
         })?;

@@ -1,5 +1,5 @@
-//! Checks that tasks hold the machine resources and named limits that their jobs request, that no machine is overcommitted, and that the
-//! failure groups match the failed tasks.
+//! Checks that tasks hold the machine resources and named limits that their jobs request, that no
+//! machine is overcommitted, and that the failure groups match the failed tasks.
 
 use super::super::cluster::Cluster;
 use super::{PreviousState, ensure};
@@ -13,7 +13,8 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     ensure(found_by_people == expected, || {
         format!("people have {found_by_people:?}, by the tasks {expected:?}")
     })?;
-    // Check this only in tests that check after every command. Elsewhere a restarted worker may report a smaller machine.
+    // Check this only in tests that check after every command. Elsewhere a restarted worker may
+    // report a smaller machine.
     if before.every_step
         && let Some(host) = cluster.hosts.keys().find(|host| cluster.is_overcommitted(**host))
     {

@@ -1,8 +1,9 @@
-//! The slots of the tasks reported as running on a node never exceed the node's slots (`pools-and-nodes.md` §11). Including prefetched
-//! tasks, they never exceed `held_slots_max`. The check sums over the tasks instead of trusting the node's own count.
+//! The slots of the tasks reported as running on a node never exceed the node's slots
+//! (`pools-and-nodes.md` §11). Including prefetched tasks, they never exceed `held_slots_max`. The
+//! check sums over the tasks instead of trusting the node's own count.
 //!
-//! Not a violation: a closed attempt whose processes are still being killed takes no slot in the record; the node itself keeps the slot
-//! occupied until they are gone.
+//! Not a violation: a closed attempt whose processes are still being killed takes no slot in the
+//! record; the node itself keeps the slot occupied until they are gone.
 
 use super::super::records::{SubtaskPlace, TaskPlace};
 use super::super::runs::assign::held_slots_max;
@@ -37,14 +38,20 @@ pub(super) fn check(&Observation { cluster, tasks, .. }: &Observation) -> Result
                 *running.entry(subtask.node).or_default() += 1;
                 *held.entry(subtask.node).or_default() += 1;
             }
-            SubtaskPlace::Held | SubtaskPlace::Assigned => *held.entry(subtask.node).or_default() += 1,
+            SubtaskPlace::Held | SubtaskPlace::Assigned => {
+                *held.entry(subtask.node).or_default() += 1
+            }
             SubtaskPlace::Ending | SubtaskPlace::Ended => {}
         }
     }
     for (key, slots) in held {
-        let node = cluster.node(key).ok_or_else(|| format!("node {key} holds tasks and does not exist"))?;
+        let node = cluster
+            .node(key)
+            .ok_or_else(|| format!("node {key} holds tasks and does not exist"))?;
         let runs = running.get(&key).copied().unwrap_or(0);
-        ensure(runs <= u32::from(node.slots), || format!("node {key} runs {runs} of {} slots", node.slots))?;
+        ensure(runs <= u32::from(node.slots), || {
+            format!("node {key} runs {runs} of {} slots", node.slots)
+        })?;
         let most = held_slots_max(node.slots);
         ensure(slots <= most, || format!("node {key} holds {slots} slots, at most {most}"))?;
     }

@@ -1,6 +1,7 @@
-//! Checks that a job with start conditions is disabled exactly while a condition blocks it, and that every met or failed dependency has
-//! been handled. No held task may be queued, and no task may wait for conditions that are met. These rules are relaxed while a multi-step
-//! operation is still applying the conditions to the tasks.
+//! Checks that a job with start conditions is disabled exactly while a condition blocks it, and
+//! that every met or failed dependency has been handled. No held task may be queued, and no task
+//! may wait for conditions that are met. These rules are relaxed while a multi-step operation is
+//! still applying the conditions to the tasks.
 
 use super::super::command::CursorKey;
 use super::super::jobs::gates::Gate;
@@ -12,7 +13,8 @@ pub(super) fn check(_: &PreviousState, cluster: &Cluster) -> Result<(), String> 
     for job in cluster.all_jobs().filter(|job| job.takes_tasks().is_ok()) {
         let Some(start) = job.spec.start.as_deref() else { continue };
         let has_cursor = |cursor: CursorKey| cluster.cursors.contains_key(&cursor);
-        let what = |fault: &str| format!("job {} is {:?} with {start:?}: {fault}", job.key, job.state);
+        let what =
+            |fault: &str| format!("job {} is {:?} with {start:?}: {fault}", job.key, job.state);
         let is_right = match job.state {
             JobState::Active => !start.blocks_job(),
             _ => start.blocks_job() || has_cursor(CursorKey::Gates(job.key)),
@@ -34,7 +36,9 @@ pub(super) fn check_task(
 ) -> Result<(), String> {
     let Some(job) = cluster.jobs.get(&task.job) else { return Ok(()) };
     let Some(start) = job.record.spec.start.as_deref() else { return Ok(()) };
-    if job.record.takes_tasks().is_err() || cluster.cursors.contains_key(&CursorKey::Gates(task.job)) {
+    if job.record.takes_tasks().is_err()
+        || cluster.cursors.contains_key(&CursorKey::Gates(task.job))
+    {
         return Ok(());
     }
     let gate = cluster.gate(start, task);

@@ -1,5 +1,5 @@
-//! Once a job is terminating, completed or being deleted, none of its tasks is assigned or starts (`jobs-and-tasks.md` §3.1). The same
-//! holds while the job is disabled.
+//! Once a job is terminating, completed or being deleted, none of its tasks is assigned or starts
+//! (`jobs-and-tasks.md` §3.1). The same holds while the job is disabled.
 
 use super::super::records::TaskPlace;
 use super::{Observation, ensure};
@@ -24,9 +24,12 @@ pub(super) fn check(look: &Observation) -> Result<(), String> {
     }
     for (was, is) in look.changed() {
         let (Some(was), Some(state)) = (was, ended.get(&is.job)) else { continue };
-        let running = |place| matches!(place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
+        let running =
+            |place| matches!(place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
         let started = is.attempt != was.attempt || (running(is.place) && !running(was.place));
-        ensure(!started, || format!("task {} started although its job {} was {state:?}", is.key, is.job))?;
+        ensure(!started, || {
+            format!("task {} started although its job {} was {state:?}", is.key, is.job)
+        })?;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Checks that the state's clock never goes back, that no record has a future timestamp, that a task's `stateTransitionTime` only increases
-//! (`jobs-and-tasks.md` §11), and that nothing ends before it starts. These rules no longer apply once an operator has set the time back.
+//! Checks that the state's clock never goes back, that no record has a future timestamp, that a
+//! task's `stateTransitionTime` only increases (`jobs-and-tasks.md` §11), and that nothing ends
+//! before it starts. These rules no longer apply once an operator has set the time back.
 
 use super::super::cluster::Cluster;
 use super::{PreviousState, TaskRecord, TaskSummary, ensure};
@@ -12,10 +13,14 @@ pub(super) fn check(before: &PreviousState, cluster: &Cluster) -> Result<(), Str
     ensure(now >= before.clock, || format!("the clock went back from {} to {now}", before.clock))?;
     for job in cluster.all_jobs() {
         let times = [Some(job.created), Some(job.state_changed), job.ended];
-        ensure(times.into_iter().flatten().all(|time| time <= now), || format!("job {} is ahead", job.key))?;
+        ensure(times.into_iter().flatten().all(|time| time <= now), || {
+            format!("job {} is ahead", job.key)
+        })?;
     }
     for node in cluster.all_nodes() {
-        ensure(node.state_changed <= now && node.allocated <= now, || format!("node {} is ahead", node.key))?;
+        ensure(node.state_changed <= now && node.allocated <= now, || {
+            format!("node {} is ahead", node.key)
+        })?;
     }
     Ok(())
 }
@@ -31,13 +36,16 @@ pub(super) fn check_task(
     }
     let now = cluster.clock();
     let key = task.key;
-    let known = [Some(task.created), Some(task.state_changed), task.started, task.ended, task.last_requeue];
+    let known =
+        [Some(task.created), Some(task.state_changed), task.started, task.ended, task.last_requeue];
     for time in known.into_iter().flatten() {
         ensure(time <= now, || format!("task {key} knows {time}, the clock says {now}"))?;
         ensure(time >= task.created, || format!("task {key} knows {time}, made {}", task.created))?;
     }
     if let (Some(started), Some(ended)) = (task.started, task.ended) {
-        ensure(started <= ended, || format!("task {key} ended {ended} before it started {started}"))?;
+        ensure(started <= ended, || {
+            format!("task {key} ended {ended} before it started {started}")
+        })?;
     }
     if let Some((state, since)) = task.previous_state {
         ensure(since <= task.state_changed, || {

@@ -9,13 +9,16 @@ use crate::state::version::ClusterVersion;
 use lote_types::model::{AccountId, FailureInfo, JobKey, JobState, PoolId, PoolState, ScheduleKey};
 use lote_types::spec::{AutoPool, JobSpec, PoolLifetime, PoolSpec};
 
-/// Refuses a patch that changes the job's auto pool, except a change of `keepAlive` on a pool whose lifetime is the job (§3.4).
+/// Refuses a patch that changes the job's auto pool, except a change of `keepAlive` on a pool whose
+/// lifetime is the job (§3.4).
 pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<(), Refusal> {
-    let refused = |why: &str| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
+    let refused =
+        |why: &str| Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(why));
     let Some(auto) = &job.auto_pool else {
         return refused("the job has a pool that was not made for it, and cannot get one");
     };
-    // Ignore passwords in the comparison: clients send back the spec that they read, which omits passwords.
+    // Ignore passwords in the comparison: clients send back the spec that they read, which omits
+    // passwords.
     let comparable = |other: &AutoPool| {
         let pool = PoolSpec { id: auto.pool.id.clone(), ..without_passwords(&other.pool) };
         AutoPool { keep_alive: false, pool, ..other.clone() }
@@ -23,7 +26,8 @@ pub(super) fn check_auto_pool_patch(job: &JobSpec, sent: &AutoPool) -> Result<()
     let changes = sent.keep_alive != auto.keep_alive;
     if comparable(sent) != comparable(auto) || (changes && auto.lifetime != PoolLifetime::Job) {
         return refused(
-            "of the pool that is made for a job only keepAlive can change, while it is the job's own",
+            "of the pool that is made for a job only keepAlive can change, while it is the job's \
+             own",
         );
     }
     Ok(())
@@ -37,7 +41,8 @@ fn without_passwords(pool: &PoolSpec) -> PoolSpec {
     pool
 }
 
-/// Derives the id of an auto pool: as unique as its job or schedule, and the same on every coordinator.
+/// Derives the id of an auto pool: as unique as its job or schedule, and the same on every
+/// coordinator.
 fn auto_pool_id(prefix: &str, parts: [u64; 3]) -> Option<PoolId> {
     let mut hasher = blake3::Hasher::new_derive_key("lote auto pool id 1");
     for part in parts {
@@ -50,7 +55,8 @@ fn auto_pool_id(prefix: &str, parts: [u64; 3]) -> Option<PoolId> {
     PoolId::new(&if prefix.is_empty() { guid } else { format!("{prefix}_{guid}") }).ok()
 }
 
-/// Whether [`auto_pool_id`] made this id. Tools that make random GUIDs use version 4, not the custom version.
+/// Whether [`auto_pool_id`] made this id. Tools that make random GUIDs use version 4, not the
+/// custom version.
 pub(in crate::state) fn is_auto_pool(id: &PoolId) -> bool {
     let guid = id.as_str().rsplit('_').next().and_then(|guid| uuid::Uuid::try_parse(guid).ok());
     guid.is_some_and(|guid| guid.get_version() == Some(uuid::Version::Custom))
@@ -62,7 +68,8 @@ fn job_pool_parts(account: AccountId, job: JobKey) -> [u64; 3] {
 }
 
 impl Cluster {
-    /// Creates or reuses the auto pool for a new job. Returns the pool's id, and the failure if the pool could not be created.
+    /// Creates or reuses the auto pool for a new job. Returns the pool's id, and the failure if the
+    /// pool could not be created.
     pub(in crate::state) fn make_auto_pool(
         &mut self,
         step: &mut Step,
@@ -76,22 +83,30 @@ impl Cluster {
             return (Some(pool), None);
         }
         let parts = match shared {
-            Some(schedule) => [u64::from(account.0), 1 << 32 | u64::from(schedule.0), u64::from(job.0)],
+            Some(schedule) => {
+                [u64::from(account.0), 1 << 32 | u64::from(schedule.0), u64::from(job.0)]
+            }
             None => job_pool_parts(account, job),
         };
         let Some(id) = auto_pool_id(&auto.prefix, parts) else {
-            let error = FailureInfo::user("InvalidAutoPoolSettings", "The prefix makes no name of a pool");
+            let error =
+                FailureInfo::user("InvalidAutoPoolSettings", "The prefix makes no name of a pool");
             return (None, Some(error));
         };
         let spec = PoolSpec { id: id.clone(), ..auto.pool.clone() };
         let failure = match self.insert_pool(step, account, spec) {
             Ok(_) => None,
-            Err(refusal) if refusal.code == RefusalCode::PoolQuotaReached => Some(FailureInfo::user(
-                "AutoPoolCreationFailedWithQuotaReached",
-                "The account has as many pools as it may have",
-            )),
+            Err(refusal) if refusal.code == RefusalCode::PoolQuotaReached => {
+                Some(FailureInfo::user(
+                    "AutoPoolCreationFailedWithQuotaReached",
+                    "The account has as many pools as it may have",
+                ))
+            }
             Err(refusal) if refusal.code == RefusalCode::InvalidApplicationPackageReferences => {
-                Some(FailureInfo::user("InvalidApplicationPackageReferencesInAutoPool", refusal.detail))
+                Some(FailureInfo::user(
+                    "InvalidApplicationPackageReferencesInAutoPool",
+                    refusal.detail,
+                ))
             }
             Err(refusal) => Some(FailureInfo::server("Unknown", refusal.to_string())),
         };
@@ -115,14 +130,22 @@ impl Cluster {
         schedule.store(step, ScheduleChange::SharedPool);
     }
 
-    /// Deletes the job's auto pool unless `keepAlive` is set. A schedule's shared pool is deleted only if the schedule no longer needs it.
+    /// Deletes the job's auto pool unless `keepAlive` is set. A schedule's shared pool is deleted
+    /// only if the schedule no longer needs it.
     pub(in crate::state) fn drop_job_pool(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
-        let Some(auto) = job.record.spec.auto_pool.as_deref().filter(|auto| !auto.keep_alive) else { return };
+        let Some(auto) = job.record.spec.auto_pool.as_deref().filter(|auto| !auto.keep_alive)
+        else {
+            return;
+        };
         let account = job.record.account;
         let pool = match auto.lifetime {
             PoolLifetime::Job => auto_pool_id(&auto.prefix, job_pool_parts(account, key)),
-            PoolLifetime::JobSchedule if self.version() < ClusterVersion::V9 || self.is_needed(job) => return,
+            PoolLifetime::JobSchedule
+                if self.version() < ClusterVersion::V9 || self.is_needed(job) =>
+            {
+                return;
+            }
             PoolLifetime::JobSchedule => None,
         };
         let pool = pool.unwrap_or_else(|| job.record.spec.pool.clone());
@@ -133,7 +156,8 @@ impl Cluster {
     fn is_needed(&self, job: &Job) -> bool {
         let record = &job.record;
         let schedules = &self.schedules;
-        let schedule = self.schedule_of(record.account, &record.id).and_then(|key| schedules.get(&key));
+        let schedule =
+            self.schedule_of(record.account, &record.id).and_then(|key| schedules.get(&key));
         schedule.is_some_and(|schedule| {
             let others = schedule.jobs.iter().filter(|other| **other != record.key);
             schedule.record.shared_pool.as_ref() == Some(&record.spec.pool)
@@ -143,7 +167,8 @@ impl Cluster {
 
     /// Whether any of `jobs` uses `pool` and is not completed.
     fn any_has_pool<'a>(&self, jobs: impl IntoIterator<Item = &'a JobKey>, pool: &PoolId) -> bool {
-        let mut records = jobs.into_iter().filter_map(|key| self.jobs.get(key)).map(|job| &job.record);
+        let mut records =
+            jobs.into_iter().filter_map(|key| self.jobs.get(key)).map(|job| &job.record);
         records.any(|job| job.state != JobState::Completed && job.spec.pool == *pool)
     }
 
@@ -157,12 +182,19 @@ impl Cluster {
         self.begin_pool_delete(step, account, &pool);
     }
 
-    /// Handles a change of a schedule's job spec. If its auto pool differs from the one in `old`, the schedule stops using its shared pool.
-    /// That pool is deleted now, or when the job that still uses it ends.
-    pub(super) fn replace_schedule_pool(&mut self, step: &mut Step, key: ScheduleKey, old: &JobSpec) {
+    /// Handles a change of a schedule's job spec. If its auto pool differs from the one in `old`,
+    /// the schedule stops using its shared pool. That pool is deleted now, or when the job that
+    /// still uses it ends.
+    pub(super) fn replace_schedule_pool(
+        &mut self,
+        step: &mut Step,
+        key: ScheduleKey,
+        old: &JobSpec,
+    ) {
         let Some(schedule) = self.schedules.get(&key) else { return };
-        let settings =
-            |job: &JobSpec| job.auto_pool.clone().map(|auto| AutoPool { keep_alive: false, ..*auto });
+        let settings = |job: &JobSpec| {
+            job.auto_pool.clone().map(|auto| AutoPool { keep_alive: false, ..*auto })
+        };
         if settings(old) == settings(&schedule.record.spec.job) {
             return;
         }

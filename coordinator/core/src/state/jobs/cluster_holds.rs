@@ -1,9 +1,11 @@
-//! Jobs that the cluster itself holds: after a restore, and after failed prologs (`members::hook_faults`). Since cluster version 12.
+//! Jobs that the cluster itself holds: after a restore, and after failed prologs
+//! (`members::hook_faults`). Since cluster version 12.
 //!
-//! The hold is one of the job's start conditions. It stays in the spec of a job that has ended, where it keeps the results of a restored
-//! job from being written over newer files.
+//! The hold is one of the job's start conditions. It stays in the spec of a job that has ended,
+//! where it keeps the results of a restored job from being written over newer files.
 //!
-//! A held job only offers no tasks. It keeps its state and ETag, so Azure's clients read a restored job exactly as it was stored.
+//! A held job only offers no tasks. It keeps its state and ETag, so Azure's clients read a restored
+//! job exactly as it was stored.
 
 use crate::state::cluster::Cluster;
 use crate::state::command::CursorKey;
@@ -25,9 +27,11 @@ impl JobRecord {
 }
 
 impl Cluster {
-    /// The jobs that must be held if this state is restored from a backup. Azure's clients expect that tasks can run twice.
+    /// The jobs that must be held if this state is restored from a backup. Azure's clients expect
+    /// that tasks can run twice.
     pub fn jobs_to_hold_after_restore(&self) -> impl Iterator<Item = &JobRecord> {
-        let is_of_lote = |job: &JobRecord| job.spec.faults.is_native() || job.spec.slurm_order().is_some();
+        let is_of_lote =
+            |job: &JobRecord| job.spec.faults.is_native() || job.spec.slurm_order().is_some();
         self.all_jobs().filter(move |job| self.has_work_left(job) && is_of_lote(job))
     }
 
@@ -40,7 +44,8 @@ impl Cluster {
     }
 
     fn has_work_left(&self, job: &JobRecord) -> bool {
-        let has_courier = job.spec.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_some());
+        let has_courier =
+            job.spec.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_some());
         job.takes_tasks().is_ok() || (has_courier && self.has_waiting_results(job, None))
     }
 
@@ -70,7 +75,11 @@ impl Cluster {
         let Some(job) = self.job(key) else { return };
         let version = job.version;
         if job.takes_tasks().is_ok() {
-            self.adopt_start(step, key, StartConditions { cluster_hold, ..self.conditions_of(key) });
+            self.adopt_start(
+                step,
+                key,
+                StartConditions { cluster_hold, ..self.conditions_of(key) },
+            );
         } else {
             let start = job.spec.start.as_deref().cloned().unwrap_or_default();
             self.set_start(step, key, Some(StartConditions { cluster_hold, ..start }));
@@ -80,7 +89,10 @@ impl Cluster {
 
     /// Releases the jobs that are held because their prolog failed on this host.
     pub(in crate::state) fn release_jobs_held_at(&mut self, step: &mut Step, host: HostKey) {
-        self.advance(step, CursorRecord { key: CursorKey::Holds(host), position: 0, work: Work::Holds });
+        self.advance(
+            step,
+            CursorRecord { key: CursorKey::Holds(host), position: 0, work: Work::Holds },
+        );
     }
 
     /// Releases the next batch of those jobs. Returns true when none is left.
@@ -88,7 +100,8 @@ impl Cluster {
         let held = self
             .jobs_held_by_cluster()
             .filter(|job| job.cluster_hold() == Some(ClusterHold::PrologFailed(host)));
-        let held: Vec<JobKey> = held.map(|job| job.key).take(step.budget.saturating_add(1)).collect();
+        let held: Vec<JobKey> =
+            held.map(|job| job.key).take(step.budget.saturating_add(1)).collect();
         for job in held {
             if !step.spend() {
                 return false;

@@ -1,13 +1,16 @@
 //! Which tasks of a job wait for others (`jobs-and-tasks.md` §6.1).
 //!
-//! A job records its *satisfied* dependencies permanently: integer ids as ranges, and other ids individually. A waiting task *watches* only
-//! the last unsatisfied dependency in its list, because tasks tend to be added and to end in order. When that dependency is satisfied, the
-//! task watches the previous unsatisfied dependency. No edges are counted, so memory grows only with the number of tasks and listed ids: a
-//! range of a million dependencies costs as much as a range of two.
+//! A job records its *satisfied* dependencies permanently: integer ids as ranges, and other ids
+//! individually. A waiting task *watches* only the last unsatisfied dependency in its list, because
+//! tasks tend to be added and to end in order. When that dependency is satisfied, the task watches
+//! the previous unsatisfied dependency. No edges are counted, so memory grows only with the number
+//! of tasks and listed ids: a range of a million dependencies costs as much as a range of two.
 //!
-//! Many tasks may watch the same dependency. Its satisfaction is *delivered* to them in key order, up to one command's limit of changed
-//! records; `Continue` delivers the rest. Until it is delivered to a task, the dependency counts as unsatisfied for that task
-//! ([`Dependencies::is_open`]), so the stored rows alone determine which task watches which dependency.
+//! Many tasks may watch the same dependency. Its satisfaction is *delivered* to them in key order,
+//! up to one command's limit of changed records; `Continue` delivers the rest. Until it is
+//! delivered to a task, the dependency counts as unsatisfied for that task
+//! ([`Dependencies::is_open`]), so the stored rows alone determine which task watches which
+//! dependency.
 
 use crate::state::cluster::{Cluster, LoadError};
 use crate::state::command::CursorKey;
@@ -94,7 +97,8 @@ impl Satisfied {
     }
 }
 
-/// The unsatisfied dependency that a task currently waits on, and its position in the task's dependency list.
+/// The unsatisfied dependency that a task currently waits on, and its position in the task's
+/// dependency list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct WatchedDependency {
     dependency: Dependency,
@@ -115,7 +119,8 @@ struct Delivery {
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct Dependencies {
     ties: BTreeMap<TaskKey, Arc<TaskTies>>,
-    /// Interns dependency lists and exit conditions, so that tasks with equal values share one copy.
+    /// Interns dependency lists and exit conditions, so that tasks with equal values share one
+    /// copy.
     shared: BTreeSet<Arc<TaskTies>>,
     satisfied: Satisfied,
     watched: BTreeMap<TaskKey, WatchedDependency>,
@@ -127,7 +132,11 @@ impl Empty for Dependencies {
     const EMPTY: &'static Self = &Dependencies {
         ties: BTreeMap::new(),
         shared: BTreeSet::new(),
-        satisfied: Satisfied { numbers: Intervals::NONE, canonical: Intervals::NONE, ids: BTreeSet::new() },
+        satisfied: Satisfied {
+            numbers: Intervals::NONE,
+            canonical: Intervals::NONE,
+            ids: BTreeSet::new(),
+        },
         watched: BTreeMap::new(),
         watchers: BTreeMap::new(),
         deliveries: BTreeMap::new(),
@@ -168,7 +177,8 @@ impl Dependencies {
     fn forget(&mut self, task: TaskKey) -> bool {
         self.unwatch(task);
         let Some(ties) = self.ties.remove(&task) else { return false };
-        // Drop the interned copy if no other task uses it: the two references are `ties` and the entry in `shared`.
+        // Drop the interned copy if no other task uses it: the two references are `ties` and the
+        // entry in `shared`.
         if Arc::strong_count(&ties) == 2 {
             self.shared.remove(&ties);
         }
@@ -191,7 +201,8 @@ impl Dependencies {
         }
         let gap = self.satisfied.numbers.last_gap(start, end);
         let bounds = Dependency::Number(start)..=Dependency::Number(end);
-        let on_its_way = self.deliveries.range(bounds).rev().find(|(_, delivery)| delivery.upto < task);
+        let on_its_way =
+            self.deliveries.range(bounds).rev().find(|(_, delivery)| delivery.upto < task);
         let on_its_way = on_its_way.and_then(|(dependency, _)| match dependency {
             Dependency::Number(number) => Some(*number),
             Dependency::Id(_) => None,
@@ -199,24 +210,33 @@ impl Dependencies {
         gap.max(on_its_way)
     }
 
-    /// Returns the last dependency in `list` that `task` still waits for, searching from `position` downwards.
-    fn last_open(&self, task: TaskKey, list: &DependsOn, position: usize) -> Option<WatchedDependency> {
-        (0..=position.min((list.ids.len() + list.ranges.len()).checked_sub(1)?)).rev().find_map(|position| {
-            let dependency = match position.checked_sub(list.ids.len()) {
-                Some(range) => {
-                    let range = list.ranges.get(range)?;
-                    Dependency::Number(self.open_number(task, range.start, range.end)?)
-                }
-                None => {
-                    let id = Dependency::Id(list.ids.get(position)?.clone());
-                    Some(id).filter(|id| self.is_open(task, id))?
-                }
-            };
-            Some(WatchedDependency { dependency, position })
-        })
+    /// Returns the last dependency in `list` that `task` still waits for, searching from `position`
+    /// downwards.
+    fn last_open(
+        &self,
+        task: TaskKey,
+        list: &DependsOn,
+        position: usize,
+    ) -> Option<WatchedDependency> {
+        (0..=position.min((list.ids.len() + list.ranges.len()).checked_sub(1)?)).rev().find_map(
+            |position| {
+                let dependency = match position.checked_sub(list.ids.len()) {
+                    Some(range) => {
+                        let range = list.ranges.get(range)?;
+                        Dependency::Number(self.open_number(task, range.start, range.end)?)
+                    }
+                    None => {
+                        let id = Dependency::Id(list.ids.get(position)?.clone());
+                        Some(id).filter(|id| self.is_open(task, id))?
+                    }
+                };
+                Some(WatchedDependency { dependency, position })
+            },
+        )
     }
 
-    /// Registers a task as waiting on its last unsatisfied dependency. Returns false if it has none.
+    /// Registers a task as waiting on its last unsatisfied dependency. Returns false if it has
+    /// none.
     fn watch(&mut self, task: TaskKey, from: usize) -> bool {
         let Some(ties) = self.ties.get(&task) else { return false };
         let Some(watched) = self.last_open(task, &ties.depends_on, from) else { return false };
@@ -225,7 +245,8 @@ impl Dependencies {
         true
     }
 
-    /// Unregisters a task from the dependency that it waits on. Returns that dependency's position in the task's list.
+    /// Unregisters a task from the dependency that it waits on. Returns that dependency's position
+    /// in the task's list.
     fn unwatch(&mut self, task: TaskKey) -> Option<usize> {
         let watched = self.watched.remove(&task)?;
         if let Some(watchers) = self.watchers.get_mut(&watched.dependency) {
@@ -237,7 +258,8 @@ impl Dependencies {
         Some(watched.position)
     }
 
-    /// Records that the dependency on `id` is satisfied. Returns the changed rows: true to write, false to delete.
+    /// Records that the dependency on `id` is satisfied. Returns the changed rows: true to write,
+    /// false to delete.
     fn satisfy(&mut self, id: &TaskId) -> Vec<(SatisfiedRow, bool)> {
         let mut rows = Vec::new();
         if let Some(number) = id.number()
@@ -266,7 +288,8 @@ impl Dependencies {
         }
     }
 
-    /// Returns the first pending delivery and the next task to notify; the task is `None` once all watchers are notified.
+    /// Returns the first pending delivery and the next task to notify; the task is `None` once all
+    /// watchers are notified.
     fn next_hearer(&self) -> Option<(Dependency, Option<TaskKey>)> {
         let (dependency, delivery) = self.deliveries.first_key_value()?;
         let after = (Bound::Excluded(delivery.upto), Bound::Unbounded);
@@ -276,22 +299,27 @@ impl Dependencies {
 
     /// Returns all contents, for the state hash.
     pub(in crate::state) fn shown(&self) -> impl fmt::Debug {
-        let deliveries = self.deliveries.iter().map(|(dependency, delivery)| (dependency, delivery.upto));
+        let deliveries =
+            self.deliveries.iter().map(|(dependency, delivery)| (dependency, delivery.upto));
         (&self.ties, &self.satisfied, &self.watched, &self.watchers, deliveries.collect::<Vec<_>>())
     }
 
-    /// Whether the task has an unsatisfied dependency, computed from its whole list and not from the watch index; for
-    /// [`crate::state::invariants`].
+    /// Whether the task has an unsatisfied dependency, computed from its whole list and not from
+    /// the watch index; for [`crate::state::invariants`].
     pub(in crate::state) fn open_by_definition(&self, task: TaskKey) -> bool {
         let Some(ties) = self.ties.get(&task) else { return false };
         let list = &ties.depends_on;
         let id = list.ids.iter().any(|id| self.is_open(task, &Dependency::Id(id.clone())));
-        id || list.ranges.iter().any(|range| self.open_number(task, range.start, range.end).is_some())
+        id || list
+            .ranges
+            .iter()
+            .any(|range| self.open_number(task, range.start, range.end).is_some())
     }
 }
 
 impl Cluster {
-    /// Records a new task's dependencies and exit conditions, and returns its initial state: ready or dependent.
+    /// Records a new task's dependencies and exit conditions, and returns its initial state: ready
+    /// or dependent.
     pub(in crate::state) fn tie_task(
         &mut self,
         step: &mut Step,
@@ -306,8 +334,9 @@ impl Cluster {
         self.place_by_dependencies(step, job, task)
     }
 
-    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is still unsatisfied, else ready. If the job
-    /// has per-task start conditions, the task is dependent until they have been checked.
+    /// Returns the state of a task that is about to run or rerun: dependent if a dependency is
+    /// still unsatisfied, else ready. If the job has per-task start conditions, the task is
+    /// dependent until they have been checked.
     pub(in crate::state) fn place_by_dependencies(
         &mut self,
         step: &mut Step,
@@ -331,7 +360,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a task's dependencies and exit conditions. If `has_row`, also deletes their stored row.
+    /// Removes a task's dependencies and exit conditions. If `has_row`, also deletes their stored
+    /// row.
     pub(in crate::state) fn untie_task(
         &mut self,
         step: &mut Step,
@@ -347,7 +377,8 @@ impl Cluster {
 
     /// Records that a task ended in a way that lets its dependants start.
     pub(in crate::state) fn satisfy(&mut self, step: &mut Step, job_key: JobKey, task: TaskKey) {
-        let depending = self.jobs.get_mut(&job_key).filter(|job| job.record.spec.uses_task_dependencies);
+        let depending =
+            self.jobs.get_mut(&job_key).filter(|job| job.record.spec.uses_task_dependencies);
         let (Some(job), Some(task)) = (depending, self.tasks.get(task)) else { return };
         let account = job.record.account;
         for (row, stays) in job.dependencies.satisfy(&task.id) {
@@ -359,7 +390,8 @@ impl Cluster {
         }
     }
 
-    /// Notifies tasks whose dependencies are satisfied, up to the command's record budget. Returns whether all were notified.
+    /// Notifies tasks whose dependencies are satisfied, up to the command's record budget. Returns
+    /// whether all were notified.
     pub(in crate::state) fn deliver(&mut self, step: &mut Step, job_key: JobKey) -> bool {
         loop {
             let Some(job) = self.jobs.get_mut(&job_key) else { return true };
@@ -393,12 +425,16 @@ impl Cluster {
         for (dependency, delivery) in &mut job.dependencies.deliveries {
             if !delivery.stored || delivery.upto > TaskKey(0) {
                 delivery.stored = true;
-                step.put(keys::delivery(account, job_key, dependency), &(dependency, delivery.upto));
+                step.put(
+                    keys::delivery(account, job_key, dependency),
+                    &(dependency, delivery.upto),
+                );
             }
         }
     }
 
-    /// Notifies tasks whose dependencies are satisfied; later `Continue` commands notify those that exceed this command's budget.
+    /// Notifies tasks whose dependencies are satisfied; later `Continue` commands notify those that
+    /// exceed this command's budget.
     pub(in crate::state) fn settle_deliveries(&mut self, step: &mut Step, job: JobKey) {
         let key = CursorKey::Deliveries(job);
         if self.cursors.contains_key(&key) {
@@ -409,7 +445,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a deleted job's pending notifications and satisfied dependencies, up to the record budget. Returns whether all are removed.
+    /// Removes a deleted job's pending notifications and satisfied dependencies, up to the record
+    /// budget. Returns whether all are removed.
     pub(in crate::state) fn forget_satisfied(&mut self, step: &mut Step, job_key: JobKey) -> bool {
         let Some(job) = self.jobs.get_mut(&job_key) else { return true };
         let account = job.record.account;
@@ -437,8 +474,12 @@ impl Cluster {
             DependencyRow::Ties(task, _) => task_job(*task),
             DependencyRow::Satisfied(job, _) | DependencyRow::Delivery(job, ..) => Some(*job),
         };
-        let Some(all) = job.and_then(|job| self.jobs.get_mut(&job)).map(|job| &mut job.dependencies) else {
-            return Err(LoadError::Inconsistent(format!("nothing is there that this is about: {tie:?}")));
+        let Some(all) =
+            job.and_then(|job| self.jobs.get_mut(&job)).map(|job| &mut job.dependencies)
+        else {
+            return Err(LoadError::Inconsistent(format!(
+                "nothing is there that this is about: {tie:?}"
+            )));
         };
         let loaded = match tie {
             DependencyRow::Satisfied(_, SatisfiedRow::Numbers(start, end)) => {
@@ -464,13 +505,20 @@ impl Cluster {
     }
 
     /// Registers a dependent task with the dependency that it waits on, after the state was loaded.
-    pub(in crate::state) fn enter_dependent(&mut self, job: JobKey, task: TaskKey) -> Result<(), LoadError> {
-        let waits =
-            |job: &mut Job| job.dependencies.watch(task, usize::MAX) || job.record.spec.start.is_some();
+    pub(in crate::state) fn enter_dependent(
+        &mut self,
+        job: JobKey,
+        task: TaskKey,
+    ) -> Result<(), LoadError> {
+        let waits = |job: &mut Job| {
+            job.dependencies.watch(task, usize::MAX) || job.record.spec.start.is_some()
+        };
         if self.jobs.get_mut(&job).map(Box::as_mut).is_some_and(waits) {
             return Ok(());
         }
-        Err(LoadError::Inconsistent(format!("task {task} waits for others and has nothing to wait for")))
+        Err(LoadError::Inconsistent(format!(
+            "task {task} waits for others and has nothing to wait for"
+        )))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Allocates and looks up the job numbers that Slurm commands use for jobs and array tasks.
 //!
-//! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then skips the ranges of arrays that have
-//! not ended.
+//! An array takes a range of [`ELEMENT_NUMBERS`] from a counter. The counter wraps around, and then
+//! skips the ranges of arrays that have not ended.
 
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
@@ -22,7 +22,8 @@ const COUNT: u64 = ELEMENT_NUMBERS.end - ELEMENT_NUMBERS.start;
 pub(in crate::state) struct ElementNumbers {
     /// How many numbers the counter has allocated or skipped, across all wraparounds.
     pub counted: u64,
-    /// Maps the start of each range to its end and its job. If ranges overlap, only the latest is kept. No command depends on this map.
+    /// Maps the start of each range to its end and its job. If ranges overlap, only the latest is
+    /// kept. No command depends on this map.
     runs: BTreeMap<u64, (u64, JobKey)>,
 }
 
@@ -33,7 +34,8 @@ fn run_of(spec: &JobSpec) -> Option<Range<u64>> {
 impl ElementNumbers {
     pub fn enter(&mut self, job: &JobRecord) {
         let Some(run) = run_of(&job.spec).filter(|_| job.spec.retry_of.is_none()) else { return };
-        let overlapping = self.runs.range(..run.end).rev().take_while(|(_, (end, _))| *end > run.start);
+        let overlapping =
+            self.runs.range(..run.end).rev().take_while(|(_, (end, _))| *end > run.start);
         let overlapping: Vec<(u64, JobKey)> =
             overlapping.map(|(start, (_, other))| (*start, *other)).collect();
         if overlapping.iter().all(|(_, other)| *other < job.key) {
@@ -53,7 +55,8 @@ impl ElementNumbers {
     }
 }
 
-/// The first counter value, starting at `from`, at which `span` numbers are free. `taken` maps the starts of used ranges to their ends.
+/// The first counter value, starting at `from`, at which `span` numbers are free. `taken` maps the
+/// starts of used ranges to their ends.
 fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
     let mut place = from;
     while place < from + COUNT {
@@ -69,8 +72,8 @@ fn free_place(from: u64, span: u64, taken: &BTreeMap<u64, u64>) -> Option<u64> {
 }
 
 impl Cluster {
-    /// Allocates a range of Slurm job numbers for a new array's tasks. A retry reuses the range of its original job. If no range is free,
-    /// the tasks keep their long default numbers.
+    /// Allocates a range of Slurm job numbers for a new array's tasks. A retry reuses the range of
+    /// its original job. If no range is free, the tasks keep their long default numbers.
     pub(super) fn give_element_numbers(&mut self, step: &mut Step, spec: &mut JobSpec) {
         let array = spec.slurm.as_mut().and_then(|order| order.array.as_mut());
         let Some(array) = array.filter(|_| spec.retry_of.is_none()) else { return };
@@ -85,7 +88,9 @@ impl Cluster {
         let open = accounts
             .flat_map(|account| &account.jobs_by_end[0])
             .filter_map(|job| run_of(&self.job(*job)?.spec));
-        let Some(place) = free_place(counted, span, &open.map(|run| (run.start, run.end)).collect()) else {
+        let Some(place) =
+            free_place(counted, span, &open.map(|run| (run.start, run.end)).collect())
+        else {
             return;
         };
         array.first_number = ELEMENT_NUMBERS.start + place % COUNT;
@@ -93,7 +98,8 @@ impl Cluster {
         step.put(keys::element_numbers(), &self.element_numbers.counted);
     }
 
-    /// Adds the Slurm job numbers to a task that a Slurm command submitted. The numbers were not yet known at submission.
+    /// Adds the Slurm job numbers to a task that a Slurm command submitted. The numbers were not
+    /// yet known at submission.
     pub(in crate::state) fn with_slurm_numbers<'t>(
         &self,
         job: JobKey,
@@ -101,9 +107,10 @@ impl Cluster {
     ) -> Cow<'t, TaskAdd> {
         let mut task = Cow::Borrowed(task);
         if let Some(job) = self.job(job).filter(|_| task.spec.is_of_slurm()) {
-            task.to_mut()
-                .spec
-                .set_slurm_numbers(job.first_run().0.into(), run_of(&job.spec).map_or(0, |run| run.start));
+            task.to_mut().spec.set_slurm_numbers(
+                job.first_run().0.into(),
+                run_of(&job.spec).map_or(0, |run| run.start),
+            );
         }
         task
     }
@@ -111,8 +118,13 @@ impl Cluster {
     /// The job with this number, or else the array that has a task with this number.
     pub fn job_by_slurm_number(&self, number: u64) -> Option<JobKey> {
         let job = u32::try_from(number).ok().map(JobKey).filter(|job| self.jobs.contains_key(job));
-        let run =
-            || self.element_numbers.runs.range(..=number).next_back().filter(|(_, (end, _))| number < *end);
+        let run = || {
+            self.element_numbers
+                .runs
+                .range(..=number)
+                .next_back()
+                .filter(|(_, (end, _))| number < *end)
+        };
         job.or_else(|| run().map(|(_, (_, job))| *job))
     }
 }
@@ -152,16 +164,28 @@ mod tests {
         assert_eq!(reloaded.digest(), w.cluster.digest());
         for cluster in [&w.cluster, &reloaded] {
             let id = |offset| {
-                Some(cluster.job(cluster.job_by_slurm_number(ELEMENT_NUMBERS.start + offset)?)?.id.as_str())
+                Some(
+                    cluster
+                        .job(cluster.job_by_slurm_number(ELEMENT_NUMBERS.start + offset)?)?
+                        .id
+                        .as_str(),
+                )
             };
-            assert_eq!([2, 4, 9, 12, 13].map(id), [Some("again"), None, Some("open"), Some("behind"), None]);
+            assert_eq!(
+                [2, 4, 9, 12, 13].map(id),
+                [Some("again"), None, Some("open"), Some("behind"), None]
+            );
         }
     }
 
     #[test]
     fn a_full_range_has_no_place() {
         assert_eq!(
-            free_place(COUNT + 5, 2, &BTreeMap::from([(ELEMENT_NUMBERS.start + 1, ELEMENT_NUMBERS.end)])),
+            free_place(
+                COUNT + 5,
+                2,
+                &BTreeMap::from([(ELEMENT_NUMBERS.start + 1, ELEMENT_NUMBERS.end)])
+            ),
             None
         );
     }

@@ -1,4 +1,5 @@
-//! Records when a job became *eligible*: from then on it waited only for machines or limits. No rule depends on it.
+//! Records when a job became *eligible*: from then on it waited only for machines or limits. No
+//! rule depends on it.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -8,7 +9,8 @@ use crate::state::version::ClusterVersion;
 use lote_types::model::{JobKey, Timestamp};
 
 impl Cluster {
-    /// Called for a job outside its pool's queue. Records the time if it is about to enter, unless a task of it runs or has ended.
+    /// Called for a job outside its pool's queue. Records the time if it is about to enter, unless
+    /// a task of it runs or has ended.
     pub(super) fn note_eligible(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let is_late = job.record.spec.faults.is_native() && step.now > job.record.created;

@@ -1,7 +1,8 @@
 //! Groups a job's failed tasks by their cause of failure.
 //!
-//! Right after a failed attempt ends, its host reports the error line that the attempt wrote. The comparison ignores digits, because
-//! frames, line numbers and addresses differ for the same cause. A task leaves its group when it restarts or is removed.
+//! Right after a failed attempt ends, its host reports the error line that the attempt wrote. The
+//! comparison ignores digits, because frames, line numbers and addresses differ for the same cause.
+//! A task leaves its group when it restarts or is removed.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::Job;
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Maximum failure groups per job. Beyond that, a failure that matches no existing group stays ungrouped.
+/// Maximum failure groups per job. Beyond that, a failure that matches no existing group stays
+/// ungrouped.
 const GROUPS_MAX: usize = 200;
 /// The offset that each retry of a job adds to its failure group numbers.
 const NUMBERS_PER_RUN: u32 = 1_000;
@@ -41,7 +43,8 @@ impl FailureGroup {
     }
 }
 
-/// The tasks of a failure group. `Debug` prints only their count, so only the count enters the state hash.
+/// The tasks of a failure group. `Debug` prints only their count, so only the count enters the
+/// state hash.
 #[derive(Clone, Default)]
 struct FailureGroupTasks(TaskSet);
 
@@ -51,7 +54,8 @@ impl fmt::Debug for FailureGroupTasks {
     }
 }
 
-/// One job's failure groups, indexed both ways: from group number to tasks, and from task to group number.
+/// One job's failure groups, indexed both ways: from group number to tasks, and from task to group
+/// number.
 #[derive(Debug, Clone, Default)]
 struct JobFailures {
     groups: BTreeMap<u32, (FailureGroup, FailureGroupTasks)>,
@@ -71,7 +75,11 @@ impl Failures {
     }
 
     pub fn load_group(&mut self, job: JobKey, number: u32, group: FailureGroup) {
-        self.jobs.entry(job).or_default().groups.insert(number, (group, FailureGroupTasks::default()));
+        self.jobs
+            .entry(job)
+            .or_default()
+            .groups
+            .insert(number, (group, FailureGroupTasks::default()));
     }
 
     /// Loads a task's group membership. The groups must be loaded first.
@@ -89,8 +97,14 @@ fn has_failed(task: &TaskRecord) -> bool {
 }
 
 impl Cluster {
-    /// Adds a failed task to its failure group. Ignores an attempt that is not the last one of a failed task.
-    pub(in crate::state) fn note_failure(&mut self, step: &mut Step, attempt: AttemptRef, line: &str) {
+    /// Adds a failed task to its failure group. Ignores an attempt that is not the last one of a
+    /// failed task.
+    pub(in crate::state) fn note_failure(
+        &mut self,
+        step: &mut Step,
+        attempt: AttemptRef,
+        line: &str,
+    ) {
         let attempt = self.attempt_failed_by(attempt).unwrap_or(attempt);
         let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt);
         let Some(task) = task.filter(|task| has_failed(task)) else { return };
@@ -111,12 +125,14 @@ impl Cluster {
     /// The attempt of the multi-node task that has failed for the same reason as this subtask.
     fn attempt_failed_by(&self, attempt: AttemptRef) -> Option<AttemptRef> {
         let subtask = self.subtask(attempt.task)?;
-        let is_cause = subtask.failure.as_ref()?.code == self.task(subtask.task)?.failure.as_ref()?.code;
+        let is_cause =
+            subtask.failure.as_ref()?.code == self.task(subtask.task)?.failure.as_ref()?.code;
         (is_cause && self.version() >= ClusterVersion::V12)
             .then_some(AttemptRef { task: subtask.task, ..attempt })
     }
 
-    /// Groups a completed task at once if it has failed and its output cannot say why, for example because its files were not stored.
+    /// Groups a completed task at once if it has failed and its output cannot say why, for example
+    /// because its files were not stored.
     pub(in crate::state) fn note_failure_without_line(
         &mut self,
         step: &mut Step,
@@ -147,7 +163,8 @@ impl Cluster {
             Some(number) => number,
             None if of_job.groups.len() >= GROUPS_MAX => return,
             None => {
-                let number = of_job.groups.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
+                let number =
+                    of_job.groups.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
                 step.put(keys::failure_group(account, job, number), &group);
                 of_job.groups.insert(number, (group, FailureGroupTasks::default()));
                 number
@@ -180,11 +197,13 @@ impl Cluster {
         }
     }
 
-    /// The failure groups of a job and its retries, each with its number and its task count. Superseded tasks do not count.
+    /// The failure groups of a job and its retries, each with its number and its task count.
+    /// Superseded tasks do not count.
     pub fn failure_groups(&self, job: JobKey) -> impl Iterator<Item = (u32, &FailureGroup, u64)> {
         self.groups_of_runs(job).filter_map(move |(number, run, group, members)| {
             let superseded = &run.superseded.tasks;
-            let count = if run.record.key == job && !self.retries.contains_key(&job) || superseded.is_empty()
+            let count = if run.record.key == job && !self.retries.contains_key(&job)
+                || superseded.is_empty()
             {
                 members.len()
             } else {
@@ -194,11 +213,19 @@ impl Cluster {
         })
     }
 
-    /// Lists the failure groups of a job and its retries. To keep numbers unique, the first retry's groups start at 1001, and so on.
-    fn groups_of_runs(&self, job: JobKey) -> impl Iterator<Item = (u32, &Job, &FailureGroup, &TaskSet)> {
+    /// Lists the failure groups of a job and its retries. To keep numbers unique, the first retry's
+    /// groups start at 1001, and so on.
+    fn groups_of_runs(
+        &self,
+        job: JobKey,
+    ) -> impl Iterator<Item = (u32, &Job, &FailureGroup, &TaskSet)> {
         (0_u32..).zip(self.run_jobs(job)).flat_map(|(place, run)| {
-            let groups =
-                self.failures.jobs.get(&run.record.key).into_iter().flat_map(|of_run| &of_run.groups);
+            let groups = self
+                .failures
+                .jobs
+                .get(&run.record.key)
+                .into_iter()
+                .flat_map(|of_run| &of_run.groups);
             groups.map(move |(number, (group, members))| {
                 (number.saturating_add(place * NUMBERS_PER_RUN), run, group, &members.0)
             })
@@ -206,11 +233,18 @@ impl Cluster {
     }
 
     /// The tasks of a failure group in creation order, starting after task `after`.
-    pub fn failed_alike(&self, job: JobKey, group: u32, after: TaskKey) -> impl Iterator<Item = &TaskRecord> {
+    pub fn failed_alike(
+        &self,
+        job: JobKey,
+        group: u32,
+        after: TaskKey,
+    ) -> impl Iterator<Item = &TaskRecord> {
         let has_retries = self.retries.contains_key(&job);
         let found = self.groups_of_runs(job).find(|(number, ..)| *number == group);
         let members = found.map(|(_, run, _, members)| {
-            members.after(after).filter(move |task| !has_retries || !run.superseded.tasks.contains(*task))
+            members
+                .after(after)
+                .filter(move |task| !has_retries || !run.superseded.tasks.contains(*task))
         });
         members.into_iter().flatten().filter_map(|task| self.tasks.get(task))
     }
@@ -239,15 +273,21 @@ impl Cluster {
             let mut members: BTreeMap<u32, TaskSet> = BTreeMap::new();
             for (task, number) in &of_job.tasks {
                 members.entry(*number).or_default().insert(*task);
-                let record = self.tasks.get(*task).filter(|record| has_failed(record) && record.job == *job);
+                let record =
+                    self.tasks.get(*task).filter(|record| has_failed(record) && record.job == *job);
                 if record.is_none() {
                     return Err(format!("task {task} is among those that failed, and did not"));
                 }
             }
-            let found: BTreeMap<u32, TaskSet> =
-                of_job.groups.iter().map(|(number, (_, members))| (*number, members.0.clone())).collect();
+            let found: BTreeMap<u32, TaskSet> = of_job
+                .groups
+                .iter()
+                .map(|(number, (_, members))| (*number, members.0.clone()))
+                .collect();
             if found != members || found.is_empty() {
-                return Err(format!("failures of job {job} are {found:?}, by their tasks {members:?}"));
+                return Err(format!(
+                    "failures of job {job} are {found:?}, by their tasks {members:?}"
+                ));
             }
         }
         Ok(())
@@ -293,10 +333,17 @@ mod tests {
             condition: Default::default(),
         };
         w.ok(reactivate("0"));
-        w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("2"), condition: Default::default() });
+        w.ok(Action::TaskDelete {
+            job: job_id("j"),
+            task: task_id("2"),
+            condition: Default::default(),
+        });
         assert_eq!(shown(&w), [(1, said[0].to_owned(), 1)]);
-        let tasks: Vec<&str> =
-            w.cluster.failed_alike(job, 1, Default::default()).map(|task| task.id.as_str()).collect();
+        let tasks: Vec<&str> = w
+            .cluster
+            .failed_alike(job, 1, Default::default())
+            .map(|task| task.id.as_str())
+            .collect();
         assert_eq!(tasks, ["1"]);
         w.cluster.check_failures().unwrap();
         assert_eq!(w.reload().digest(), w.cluster.digest());

@@ -1,7 +1,9 @@
-//! The results of jobs that run in a snapshot of their folder, and their way to the submitter's folder.
+//! The results of jobs that run in a snapshot of their folder, and their way to the submitter's
+//! folder.
 //!
-//! Results are blobs in a hidden container of the job's owner (`stored`), so replication, backups and quotas cover them, and no request can
-//! forge a result. They reach the folder, and later tasks, in the order in which they were stored.
+//! Results are blobs in a hidden container of the job's owner (`stored`), so replication, backups
+//! and quotas cover them, and no request can forge a result. They reach the folder, and later
+//! tasks, in the order in which they were stored.
 
 mod contents;
 mod leftovers;
@@ -18,7 +20,9 @@ use crate::state::records::SubtaskRecord;
 use crate::state::{Cluster, Ending, HostState, JobRecord, TaskRecord};
 use lote_types::model::{AccountId, HostKey, JobKey, TaskId, TaskState, Timestamp};
 use lote_types::protocol::delivery::Remark;
-use lote_types::protocol::results::{RESULTS_PROTOCOL, ResultAuthor, ResultFacts, ResultKind, ResultOrigin};
+use lote_types::protocol::results::{
+    RESULTS_PROTOCOL, ResultAuthor, ResultFacts, ResultKind, ResultOrigin,
+};
 use lote_types::spec::folder::NOT_STORED;
 use stored::{RESULT, TREE, WAITING, blob_in, container_of, job_of, prefix, stem};
 
@@ -31,7 +35,8 @@ impl Cluster {
         self.blobs().container(job.account, &container_of(self.exact_owner(job.key).as_ref())).ok()
     }
 
-    /// Lists the results of a job (without its retries) or of one of its tasks, starting after the name `after`.
+    /// Lists the results of a job (without its retries) or of one of its tasks, starting after the
+    /// name `after`.
     pub fn results(
         &self,
         job: &JobRecord,
@@ -59,30 +64,41 @@ impl Cluster {
         let marks = self
             .results_container(job)
             .map(|container| container.blobs_from(prefix(WAITING, job.key, task), ""));
-        marks.into_iter().flatten().filter_map(|(name, _)| self.result(job, name.strip_prefix(WAITING)?))
+        marks
+            .into_iter()
+            .flatten()
+            .filter_map(|(name, _)| self.result(job, name.strip_prefix(WAITING)?))
     }
 
-    /// The job's next results to deliver, in the order in which they were stored. No task starts with more than [`RESULTS_MAX`] results,
-    /// so the order need not hold among more.
+    /// The job's next results to deliver, in the order in which they were stored. No task starts
+    /// with more than [`RESULTS_MAX`] results, so the order need not hold among more.
     pub fn due_results(&self, job: &JobRecord, count_max: usize) -> Vec<StoredResult> {
         let Some(container) = self.results_container(job) else { return Vec::new() };
         let marks = container.blobs_from(prefix(WAITING, job.key, None), "").take(RESULTS_MAX);
         let names = marks.filter_map(|(mark, _)| mark.strip_prefix(WAITING));
 
         let mut due: Vec<_> = names
-            .filter_map(|name| Some((blob_in(container, &format!("{RESULT}{name}"))?.serial(), name)))
+            .filter_map(|name| {
+                Some((blob_in(container, &format!("{RESULT}{name}"))?.serial(), name))
+            })
             .collect();
         due.sort_unstable();
-        due.iter().take(count_max).filter_map(|(_, name)| StoredResult::named(container, name)).collect()
+        due.iter()
+            .take(count_max)
+            .filter_map(|(_, name)| StoredResult::named(container, name))
+            .collect()
     }
 
-    /// Whether a worker can write this result now. A worker of release 7732dae would take a round or a late result for an ordinary one.
+    /// Whether a worker can write this result now. A worker of release 7732dae would take a round
+    /// or a late result for an ordinary one.
     pub fn can_deliver(&self, job: &JobRecord, result: &StoredResult) -> bool {
         let is_ordinary = !result.facts.kind.is_round() && result.facts.kind != ResultKind::Late;
-        self.courier(job).is_some_and(|host| is_ordinary || self.host_speaks(host, RESULTS_PROTOCOL))
+        self.courier(job)
+            .is_some_and(|host| is_ordinary || self.host_speaks(host, RESULTS_PROTOCOL))
     }
 
-    /// The waiting result that records why the job's deliveries fail. It is the first by name, which is quick to find.
+    /// The waiting result that records why the job's deliveries fail. It is the first by name,
+    /// which is quick to find.
     pub fn failure_holder(&self, job: &JobRecord) -> Option<StoredResult> {
         self.waiting_results(job, None).find(|result| !result.is_log())
     }
@@ -97,11 +113,16 @@ impl Cluster {
         let StoredResult { task, attempt, part, .. } = result;
         let mut facts = result.facts.clone();
 
-        // A further machine of a task is simply told to end, and only the first one knows the task's outcome.
+        // A further machine of a task is simply told to end, and only the first one knows the
+        // task's outcome.
         if *part > 0
-            && matches!(facts.kind, ResultKind::Succeeded | ResultKind::Failed | ResultKind::Interrupted)
-            && let Some(first) =
-                self.final_result(job, task, *attempt, 0).filter(|first| first.serial < result.serial)
+            && matches!(
+                facts.kind,
+                ResultKind::Succeeded | ResultKind::Failed | ResultKind::Interrupted
+            )
+            && let Some(first) = self
+                .final_result(job, task, *attempt, 0)
+                .filter(|first| first.serial < result.serial)
         {
             facts = ResultFacts { remarks: facts.remarks, ..first.facts };
         }
@@ -126,13 +147,21 @@ impl Cluster {
         }
     }
 
-    fn final_result(&self, job: &JobRecord, task: &TaskId, attempt: u32, part: u16) -> Option<StoredResult> {
+    fn final_result(
+        &self,
+        job: &JobRecord,
+        task: &TaskId,
+        attempt: u32,
+        part: u16,
+    ) -> Option<StoredResult> {
         self.result(job, &format!("{}{TREE}", stem(job.key, task, attempt, part)))
     }
 
     /// Whether a subtask's worker has stored all its files after all.
     fn has_stored_since(&self, subtask: &SubtaskRecord) -> bool {
-        let Some((job, task)) = self.job(subtask.job).zip(self.task(subtask.task)) else { return false };
+        let Some((job, task)) = self.job(subtask.job).zip(self.task(subtask.task)) else {
+            return false;
+        };
         let result = self.final_result(job, &task.id, task.attempt.0, subtask.number);
         result.is_some_and(|result| !result.facts.remarks.0.contains_key(&Remark::Unreadable))
     }
@@ -143,43 +172,57 @@ impl Cluster {
 
     /// Whether an ended task of the job is still uploading its result from one of its machines.
     pub fn is_saving(&self, job: &JobRecord) -> bool {
-        let is_ending = |key| self.latest_run(key).is_some_and(|run| run.ending == Some(Ending::Closed));
+        let is_ending =
+            |key| self.latest_run(key).is_some_and(|run| run.ending == Some(Ending::Closed));
         let job = self.jobs.get(&job.key).filter(|_| job.spec.snapshot.is_some());
-        job.is_some_and(|job| job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending))
+        job.is_some_and(|job| {
+            job.held.iter().chain(job.open_subtasks.iter().copied()).any(is_ending)
+        })
     }
 
-    /// Returns a subtask that could not store its result, among the latest attempts of a job and its retries.
+    /// Returns a subtask that could not store its result, among the latest attempts of a job and
+    /// its retries.
     pub fn unsaved_subtask(&self, job: &JobRecord) -> Option<&SubtaskRecord> {
-        let gangs =
-            self.runs(job.key).filter_map(|run| self.jobs.get(&run.key)).flat_map(|run| run.gangs.iter());
-        let latest = gangs.filter(|task| self.task(**task).is_some_and(|task| !self.is_superseded(task)));
+        let gangs = self
+            .runs(job.key)
+            .filter_map(|run| self.jobs.get(&run.key))
+            .flat_map(|run| run.gangs.iter());
+        let latest =
+            gangs.filter(|task| self.task(**task).is_some_and(|task| !self.is_superseded(task)));
         latest
             .flat_map(|task| self.subtasks_of(*task))
-            .filter(|subtask| subtask.failure.as_ref().is_some_and(|failure| failure.code == NOT_STORED))
+            .filter(|subtask| {
+                subtask.failure.as_ref().is_some_and(|failure| failure.code == NOT_STORED)
+            })
             .find(|subtask| !self.has_stored_since(subtask))
     }
 
-    /// Whether a worker still has to copy results of the job or its retries to the submitter's folder. If `task` is given, checks only that
-    /// ended task.
+    /// Whether a worker still has to copy results of the job or its retries to the submitter's
+    /// folder. If `task` is given, checks only that ended task.
     pub fn is_delivering(&self, job: JobKey, task: Option<&TaskRecord>) -> bool {
-        let mut runs = self
-            .runs(job)
-            .filter(|run| run.spec.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_some()));
+        let mut runs = self.runs(job).filter(|run| {
+            run.spec.snapshot.as_ref().is_some_and(|snapshot| snapshot.courier.is_some())
+        });
         runs.any(|run| {
             self.has_waiting_results(run, task.map(|task| &task.id))
                 || task.is_some_and(|task| self.open_subtask(task.key).is_some())
         })
     }
 
-    /// Lists an account's jobs whose results have yet to be copied to the submitter's folder. Each owner's jobs are sorted by job number.
-    pub fn jobs_with_waiting_results(&self, account: AccountId) -> impl Iterator<Item = &JobRecord> {
+    /// Lists an account's jobs whose results have yet to be copied to the submitter's folder. Each
+    /// owner's jobs are sorted by job number.
+    pub fn jobs_with_waiting_results(
+        &self,
+        account: AccountId,
+    ) -> impl Iterator<Item = &JobRecord> {
         self.blobs()
             .containers_with(account, CONTAINERS)
             .flat_map(jobs_with_marks)
             .filter_map(|job| self.job(job))
     }
 
-    /// The worker that copies the job's results to the submitter's folder, if that worker is connected and no restore holds the job.
+    /// The worker that copies the job's results to the submitter's folder, if that worker is
+    /// connected and no restore holds the job.
     pub fn courier(&self, job: &JobRecord) -> Option<HostKey> {
         let host = self.host(job.spec.snapshot.as_ref()?.courier?)?;
         (host.state == HostState::Joined && !job.is_held_after_restore()).then_some(host.key)
@@ -188,7 +231,8 @@ impl Cluster {
 
 /// The jobs that have marks of waiting results in a container, by their numbers.
 fn jobs_with_marks(container: &Container) -> impl Iterator<Item = JobKey> {
-    let from =
-        |job: JobKey| job_of(container.blobs_from(WAITING.to_owned(), &prefix(WAITING, job, None)).next()?.0);
+    let from = |job: JobKey| {
+        job_of(container.blobs_from(WAITING.to_owned(), &prefix(WAITING, job, None)).next()?.0)
+    };
     std::iter::successors(from(JobKey(0)), move |last| from(JobKey(last.0.checked_add(1)?)))
 }

@@ -1,10 +1,12 @@
 //! Job dependencies: which jobs wait for which, and whether a dependency is met.
 //!
-//! A met dependency stays met, because its job may be deleted before the other awaited jobs end. A failed dependency is re-evaluated each
-//! time, because a retry of its job may succeed. The module `start` acts on the results.
+//! A met dependency stays met, because its job may be deleted before the other awaited jobs end. A
+//! failed dependency is re-evaluated each time, because a retry of its job may succeed. The module
+//! `start` acts on the results.
 //!
-//! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was made then keeps them there. Such a job
-//! is enabled once all have ended as required, and terminated as soon as one ends otherwise.
+//! Before cluster version 11 the awaited jobs are in the job's record instead, and a job that was
+//! made then keeps them there. Such a job is enabled once all have ended as required, and
+//! terminated as soon as one ends otherwise.
 
 use super::start::check_hold;
 use crate::state::cluster::Cluster;
@@ -16,8 +18,8 @@ use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use crate::state::{JobFilter, NOT_YET};
 use lote_types::model::{
-    AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState, TaskId,
-    TaskResult, TaskState,
+    AFTER_VARIABLE, AwaitedJob, DisableTasks, EnvironmentSetting, JobEnd, JobId, JobKey, JobState,
+    TaskId, TaskResult, TaskState,
 };
 use lote_types::spec::{Hold, IfNever, JobDependency, OtherJob, StartConditions, Until};
 use std::collections::BTreeSet;
@@ -27,7 +29,8 @@ pub const AWAITED_MAX: usize = 100;
 /// The terminate reason of a job whose dependencies can no longer be met.
 pub(super) const REASON_SKIPPED: &str = "JobDependencyFailed";
 
-/// The changes of an awaited job that a dependent job is notified of. Every variant includes the end of the awaited job.
+/// The changes of an awaited job that a dependent job is notified of. Every variant includes the
+/// end of the awaited job.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Interest {
     End,
@@ -36,21 +39,23 @@ enum Interest {
     Task(TaskId),
 }
 
-/// Maps each awaited job to its dependent jobs (followers). Sorted by `Interest`, so that a task's end visits only the affected jobs.
+/// Maps each awaited job to its dependent jobs (followers). Sorted by `Interest`, so that a task's
+/// end visits only the affected jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::state) struct Followers(BTreeSet<(JobKey, Interest, JobKey)>);
 
 impl Followers {
     fn entries(job: &JobRecord) -> impl Iterator<Item = (JobKey, Interest, JobKey)> {
-        let unmet = job.spec.start.iter().flat_map(|start| start.unmet()).filter_map(|dependency| {
-            let interest = match (&dependency.task, dependency.until) {
-                (Some(task), _) => Interest::Task(task.clone()),
-                (None, Until::Started) => Interest::Start,
-                (None, Until::Each) => Interest::EachTask,
-                (None, _) => Interest::End,
-            };
-            Some((dependency.found?, interest, job.key))
-        });
+        let unmet =
+            job.spec.start.iter().flat_map(|start| start.unmet()).filter_map(|dependency| {
+                let interest = match (&dependency.task, dependency.until) {
+                    (Some(task), _) => Interest::Task(task.clone()),
+                    (None, Until::Started) => Interest::Start,
+                    (None, Until::Each) => Interest::EachTask,
+                    (None, _) => Interest::End,
+                };
+                Some((dependency.found?, interest, job.key))
+            });
         job.awaited.iter().map(|other| (other.job, Interest::End, job.key)).chain(unmet)
     }
 
@@ -80,11 +85,18 @@ fn invalid(why: impl Into<String>) -> Refusal {
 
 /// Converts dependencies from the form used in the commands of older releases.
 pub(super) fn on_ends(others: &[(JobId, JobEnd)]) -> Vec<JobDependency> {
-    others.iter().map(|(id, end)| JobDependency::new(OtherJob::Id(id.clone()), (*end).into())).collect()
+    others
+        .iter()
+        .map(|(id, end)| JobDependency::new(OtherJob::Id(id.clone()), (*end).into()))
+        .collect()
 }
 
-/// Converts the `resolved` dependencies to the format that job records use before cluster version 11.
-pub(super) fn for_record(others: &[(JobId, JobEnd)], resolved: Vec<JobDependency>) -> Vec<AwaitedJob> {
+/// Converts the `resolved` dependencies to the format that job records use before cluster
+/// version 11.
+pub(super) fn for_record(
+    others: &[(JobId, JobEnd)],
+    resolved: Vec<JobDependency>,
+) -> Vec<AwaitedJob> {
     let pair = |((_, end), dependency): (&(JobId, JobEnd), JobDependency)| match dependency.on {
         OtherJob::Id(id) => Some(AwaitedJob { job: dependency.found?, id, end: *end }),
         _ => None,
@@ -100,7 +112,8 @@ fn check_count(count: usize, least: usize) -> Result<(), Refusal> {
 }
 
 impl Cluster {
-    /// Makes a job wait for `others`, replacing the jobs that it waited for before. Its running tasks are requeued.
+    /// Makes a job wait for `others`, replacing the jobs that it waited for before. Its running
+    /// tasks are requeued.
     pub(in crate::state) fn follow_jobs(
         &mut self,
         step: &mut Step,
@@ -118,7 +131,8 @@ impl Cluster {
         if self.version() >= ClusterVersion::V11 {
             let mut start = StartConditions { after, after_any: false, ..self.conditions_of(key) };
             if is_released_form {
-                // Clear the hold: clients disable a job while they add its tasks, and expect this command to let the job start.
+                // Clear the hold: clients disable a job while they add its tasks, and expect this
+                // command to let the job start.
                 start.hold = Hold::default();
             }
             self.adopt_start(step, key, start);
@@ -126,11 +140,13 @@ impl Cluster {
             self.set_awaited(step, key, for_record(others, after));
         }
         step.jobs.insert(key);
-        let version = if is_active { self.begin_disable(step, key, DisableTasks::Requeue) } else { version };
+        let version =
+            if is_active { self.begin_disable(step, key, DisableTasks::Requeue) } else { version };
         Ok(Outcome::Record(version))
     }
 
-    /// Validates a new job's start conditions and returns their stored form. `new` lists the jobs that the same command creates.
+    /// Validates a new job's start conditions and returns their stored form. `new` lists the jobs
+    /// that the same command creates.
     pub(super) fn admit_start(
         &mut self,
         step: &Step,
@@ -145,7 +161,8 @@ impl Cluster {
         };
         match self.never_met(&start).filter(|_| start.if_never == IfNever::Refuse) {
             Some(dependency) => {
-                Err(Refusal::new(RefusalCode::JobDependencyFailed).because(self.outcome_of(dependency)))
+                Err(Refusal::new(RefusalCode::JobDependencyFailed)
+                    .because(self.outcome_of(dependency)))
             }
             None => Ok(start),
         }
@@ -163,10 +180,13 @@ impl Cluster {
         let mut resolved = Vec::new();
         for JobDependency { on, task, until, .. } in wanted {
             if *until == Until::Each && (task.is_some() || (any && wanted.len() > 1)) {
-                return Err(invalid("A dependency task by task names a whole job, and has no alternatives."));
+                return Err(invalid(
+                    "A dependency task by task names a whole job, and has no alternatives.",
+                ));
             }
             let missing = |name: String| {
-                Refusal::new(RefusalCode::JobNotFound).because(format!("There is no job {name} to wait for."))
+                Refusal::new(RefusalCode::JobNotFound)
+                    .because(format!("There is no job {name} to wait for."))
             };
             let (id, key) = match on {
                 OtherJob::Singleton if task.is_some() || *until != Until::Ended => {
@@ -178,7 +198,8 @@ impl Cluster {
                 }
                 OtherJob::Number(number) => {
                     let job = self.job(*number).filter(|job| job.account == step.account);
-                    job.map(|job| (job.id.clone(), job.key)).ok_or_else(|| missing(number.0.to_string()))?
+                    job.map(|job| (job.id.clone(), job.key))
+                        .ok_or_else(|| missing(number.0.to_string()))?
                 }
                 OtherJob::Id(other) => match new.iter().find(|(id, _)| id == other) {
                     Some(new) => new.clone(),
@@ -206,20 +227,28 @@ impl Cluster {
         (key, id): (JobKey, &JobId),
         after: &[JobDependency],
     ) -> Result<(), Refusal> {
-        let mut next: Vec<JobKey> = after.iter().filter_map(|dependency| dependency.found).collect();
+        let mut next: Vec<JobKey> =
+            after.iter().filter_map(|dependency| dependency.found).collect();
         let mut seen = BTreeSet::new();
         while let Some(other) = next.pop() {
             for run in self.runs(other).filter(|run| seen.insert(run.key)) {
                 if run.key == key {
                     return Err(invalid(format!("Job `{id}` would wait for itself.")));
                 }
-                next.extend(self.start_conditions(run).unmet().filter_map(|dependency| dependency.found));
+                next.extend(
+                    self.start_conditions(run).unmet().filter_map(|dependency| dependency.found),
+                );
             }
         }
         Ok(())
     }
 
-    pub(in crate::state) fn set_awaited(&mut self, step: &mut Step, key: JobKey, awaited: Vec<AwaitedJob>) {
+    pub(in crate::state) fn set_awaited(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        awaited: Vec<AwaitedJob>,
+    ) {
         if awaited.is_empty() && self.job(key).is_none_or(|job| job.awaited.is_empty()) {
             return;
         }
@@ -237,17 +266,20 @@ impl Cluster {
     }
 
     pub(super) fn leave_follower(&mut self, key: JobKey) {
-        for entry in self.jobs.get(&key).into_iter().flat_map(|job| Followers::entries(&job.record)) {
+        for entry in self.jobs.get(&key).into_iter().flat_map(|job| Followers::entries(&job.record))
+        {
             self.followers.0.remove(&entry);
         }
     }
 
-    /// Returns `job` and, if it is a retry, the original job. A change of `job` affects the jobs that wait for either.
+    /// Returns `job` and, if it is a retry, the original job. A change of `job` affects the jobs
+    /// that wait for either.
     fn followed(&self, job: JobKey) -> impl Iterator<Item = JobKey> + use<> {
         [job].into_iter().chain(self.job(job).and_then(|job| job.spec.retry_of))
     }
 
-    /// Marks the jobs that wait for `job` for a recheck, because `job` has ended or its outcome has changed.
+    /// Marks the jobs that wait for `job` for a recheck, because `job` has ended or its outcome has
+    /// changed.
     pub(in crate::state) fn tell_of_end(&self, step: &mut Step, job: JobKey) {
         for job in self.followed(job) {
             step.jobs.extend(self.followers.of(job));
@@ -278,7 +310,8 @@ impl Cluster {
         }
     }
 
-    /// Marks the jobs that wait for `job` for a recheck, because deleting one of its tasks may change its outcome.
+    /// Marks the jobs that wait for `job` for a recheck, because deleting one of its tasks may
+    /// change its outcome.
     pub(in crate::state) fn tell_of_removal(&self, step: &mut Step, job: JobKey, id: &TaskId) {
         match self.job(job).filter(|_| step.version >= ClusterVersion::V11).map(|job| job.state) {
             None | Some(JobState::Deleting) => {}
@@ -287,31 +320,36 @@ impl Cluster {
         }
     }
 
-    /// Returns `Some(true)` if the dependency is met, `Some(false)` if it can no longer be met, and `None` if it is undecided. For a
-    /// per-task dependency (`each`), the result covers all tasks.
+    /// Returns `Some(true)` if the dependency is met, `Some(false)` if it can no longer be met, and
+    /// `None` if it is undecided. For a per-task dependency (`each`), the result covers all tasks.
     pub(in crate::state) fn verdict(&self, dependency: &JobDependency) -> Option<bool> {
         let other = dependency.found.unwrap_or_default();
         match (&dependency.task, dependency.until) {
             _ if dependency.is_met => Some(true),
-            // Leave a `singleton` dependency undecided: `progress` checks whether an earlier job of the same name remains.
+            // Leave a `singleton` dependency undecided: `progress` checks whether an earlier job of
+            // the same name remains.
             _ if dependency.on == OtherJob::Singleton => None,
             // The awaited job does not exist yet, because the command being validated creates it.
             _ if other > self.meta.last_job => None,
             (Some(task), until) => self.task_verdict(other, task, until),
-            (None, Until::Each) => self.job_verdict(other, Until::Succeeded).filter(|is_met| *is_met),
+            (None, Until::Each) => {
+                self.job_verdict(other, Until::Succeeded).filter(|is_met| *is_met)
+            }
             (None, until) => self.job_verdict(other, until),
         }
     }
 
     pub(super) fn job_verdict(&self, key: JobKey, until: Until) -> Option<bool> {
         let Some(job) = self.job(key).filter(|job| job.state != JobState::Deleting) else {
-            // The outcome is unknown once deletion removes the job's tasks, so only dependencies on its start or end are met.
+            // The outcome is unknown once deletion removes the job's tasks, so only dependencies on
+            // its start or end are met.
             return Some(matches!(until, Until::Started | Until::Ended));
         };
         let counts = self.latest_counts(job);
         if self.runs(key).any(|run| run.state != JobState::Completed) {
             let is_whole = !self.cursors.contains_key(&CursorKey::Array(key));
-            let has_started = is_whole && counts.active == 0 && counts.running + counts.completed() > 0;
+            let has_started =
+                is_whole && counts.active == 0 && counts.running + counts.completed() > 0;
             return (until == Until::Started && has_started).then_some(true);
         }
         // A terminated job with unfinished tasks has not succeeded: those tasks will never run.
@@ -326,26 +364,32 @@ impl Cluster {
                 .map(|_| matches!(until, Until::Started | Until::Ended));
         };
         match task.place {
-            // Wait until the node confirms the end: a cancelled task's processes may run until then.
+            // Wait until the node confirms the end: a cancelled task's processes may run until
+            // then.
             TaskPlace::Completed { result } if task.held_by().is_none() => {
                 Some(meets(until, result == TaskResult::Success))
             }
             _ if until == Until::Started && task.state() != TaskState::Active => Some(true),
-            _ => {
-                self.job(task.job).filter(|run| run.state == JobState::Completed).map(|_| meets(until, false))
-            }
+            _ => self
+                .job(task.job)
+                .filter(|run| run.state == JobState::Completed)
+                .map(|_| meets(until, false)),
         }
     }
 
     /// Returns a failed dependency if the dependencies as a whole can no longer be met.
-    pub(in crate::state) fn never_met<'a>(&self, start: &'a StartConditions) -> Option<&'a JobDependency> {
+    pub(in crate::state) fn never_met<'a>(
+        &self,
+        start: &'a StartConditions,
+    ) -> Option<&'a JobDependency> {
         let has_failed = |dependency: &JobDependency| self.verdict(dependency) == Some(false);
         let failed = start.after.iter().find(|dependency| has_failed(dependency));
         failed.filter(|_| !start.after_any || start.after.iter().all(has_failed))
     }
 
-    /// Re-evaluates a job's dependencies. If a dependency was met or a singleton now waits for another job, returns the new dependency list
-    /// and the outcomes of the met dependencies. The list is empty once the job no longer has to wait.
+    /// Re-evaluates a job's dependencies. If a dependency was met or a singleton now waits for
+    /// another job, returns the new dependency list and the outcomes of the met dependencies. The
+    /// list is empty once the job no longer has to wait.
     pub(in crate::state) fn progress(
         &self,
         job: &JobRecord,
@@ -353,7 +397,9 @@ impl Cluster {
     ) -> Option<(Vec<JobDependency>, Vec<String>)> {
         let mut changed = Vec::new();
         let mut outcomes = Vec::new();
-        for (at, dependency) in start.after.iter().enumerate().filter(|(_, dependency)| !dependency.is_met) {
+        for (at, dependency) in
+            start.after.iter().enumerate().filter(|(_, dependency)| !dependency.is_met)
+        {
             if dependency.on == OtherJob::Singleton {
                 let is_open = |other: JobKey| self.job(other).is_some_and(is_in_the_way);
                 if !dependency.found.is_some_and(is_open) {
@@ -362,7 +408,9 @@ impl Cluster {
                 }
             } else if self.verdict(dependency) == Some(true) {
                 changed.push((at, dependency.found, true));
-                outcomes.extend((dependency.until != Until::Started).then(|| self.outcome_of(dependency)));
+                outcomes.extend(
+                    (dependency.until != Until::Started).then(|| self.outcome_of(dependency)),
+                );
             }
         }
         if changed.is_empty() {
@@ -385,8 +433,10 @@ impl Cluster {
     fn namesake_before(&self, job: &JobRecord) -> Option<JobKey> {
         let name = self.job_name(job.key)?;
         let owner = self.owner(job.key);
-        let earlier = self.jobs_in(job.account, JobFilter::Named(name), NOT_YET, Some((NOT_YET, job.key)));
-        let mut open = earlier.filter(|(_, other)| is_in_the_way(other)).map(|(_, other)| other.key);
+        let earlier =
+            self.jobs_in(job.account, JobFilter::Named(name), NOT_YET, Some((NOT_YET, job.key)));
+        let mut open =
+            earlier.filter(|(_, other)| is_in_the_way(other)).map(|(_, other)| other.key);
         open.find(|other| self.job_name(*other) == Some(name) && self.owner(*other) == owner)
     }
 
@@ -397,8 +447,10 @@ impl Cluster {
             OtherJob::Number(number) => number.0.to_string(),
             OtherJob::Singleton => "singleton".to_owned(),
         };
-        let job =
-            dependency.found.and_then(|job| self.job(job)).filter(|job| job.state != JobState::Deleting);
+        let job = dependency
+            .found
+            .and_then(|job| self.job(job))
+            .filter(|job| job.state != JobState::Deleting);
         match (job, &dependency.task) {
             (None, _) => format!("{id}: deleted"),
             (Some(job), Some(task)) => {
@@ -431,11 +483,13 @@ impl Cluster {
         job.store(step, JobChange::Description);
     }
 
-    /// Rechecks a disabled job whose record has awaited jobs: enables it if all ended as required, terminates it if one did not.
+    /// Rechecks a disabled job whose record has awaited jobs: enables it if all ended as required,
+    /// terminates it if one did not.
     pub(in crate::state) fn settle_follower(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let awaited = &job.record.awaited;
-        let ends: Vec<Option<bool>> = awaited.iter().map(|other| self.verdict(&other.into())).collect();
+        let ends: Vec<Option<bool>> =
+            awaited.iter().map(|other| self.verdict(&other.into())).collect();
         let told = awaited.iter().zip(&ends).filter(|(_, end)| end.is_some());
         let told: Vec<String> = told.map(|(other, _)| self.outcome_of(&other.into())).collect();
         let open: Vec<AwaitedJob> = awaited
@@ -497,7 +551,8 @@ mod tests {
         assert_eq!(state(w, job), JobState::Completed);
     }
 
-    /// Returns two clusters: the first stores awaited jobs in the job's record, the second in the job's spec.
+    /// Returns two clusters: the first stores awaited jobs in the job's record, the second in the
+    /// job's spec.
     fn worlds() -> [World; 2] {
         let mut released = World::unsaid();
         released.ok(Action::VersionRaise { to: ClusterVersion::V10, witnesses: Vec::new() });
@@ -525,7 +580,10 @@ mod tests {
         );
         let circle = wait(&mut w, "good", &[("after", JobEnd::Any)]);
         assert_eq!(code(circle), RefusalCode::InvalidPropertyValue);
-        assert_eq!(code(wait(&mut w, "after", &[("nobody", JobEnd::Any)])), RefusalCode::JobNotFound);
+        assert_eq!(
+            code(wait(&mut w, "after", &[("nobody", JobEnd::Any)])),
+            RefusalCode::JobNotFound
+        );
 
         end(&mut w, "good", 0);
         w.delete("good").unwrap();

@@ -1,8 +1,9 @@
-//! Per-task start conditions, called *gates*: holds on individual tasks, and `each` dependencies, where a task waits for the task with the
-//! same id in another job.
+//! Per-task start conditions, called *gates*: holds on individual tasks, and `each` dependencies,
+//! where a task waits for the task with the same id in another job.
 //!
-//! A blocked task is in the state `Dependent`. In a job with such conditions every new task starts in that state, until
-//! [`Cluster::settle_gate`] releases it. When the conditions change, a multi-step operation rechecks all tasks of the job.
+//! A blocked task is in the state `Dependent`. In a job with such conditions every new task starts
+//! in that state, until [`Cluster::settle_gate`] releases it. When the conditions change, a
+//! multi-step operation rechecks all tasks of the job.
 
 use super::start::Obstacle;
 use crate::state::cluster::Cluster;
@@ -23,14 +24,22 @@ pub(in crate::state) enum Gate<'a> {
 }
 
 impl Cluster {
-    pub(in crate::state) fn gate<'a>(&self, start: &'a StartConditions, task: &TaskRecord) -> Gate<'a> {
+    pub(in crate::state) fn gate<'a>(
+        &self,
+        start: &'a StartConditions,
+        task: &TaskRecord,
+    ) -> Gate<'a> {
         let mut gate = Gate::Open;
-        // A task that has already started once no longer depends on its counterpart in the other job.
-        for dependency in start.unmet().filter(|on| on.until == Until::Each && task.started.is_none()) {
+        // A task that has already started once no longer depends on its counterpart in the other
+        // job.
+        for dependency in
+            start.unmet().filter(|on| on.until == Until::Each && task.started.is_none())
+        {
             let other = dependency.found.unwrap_or_default();
             let is_deleted = self.job(other).is_none_or(|job| job.state == JobState::Deleting);
             let verdict = match self.latest_task(other, &task.id) {
-                // The other job's outcome was deleted with it. Count the dependency as met only if this task was already released.
+                // The other job's outcome was deleted with it. Count the dependency as met only if
+                // this task was already released.
                 _ if is_deleted => Some(task.place != TaskPlace::Dependent),
                 Some(_) => self.task_verdict(other, &task.id, Until::Succeeded),
                 None => self.job_verdict(other, Until::Succeeded),
@@ -41,7 +50,8 @@ impl Cluster {
                 None => gate = Gate::Awaits(dependency),
             }
         }
-        // Only per-task holds block the task here. A hold on the whole job disables the job instead.
+        // Only per-task holds block the task here. A hold on the whole job disables the job
+        // instead.
         if !start.hold.except.is_empty() && start.hold.covers(&task.id) { Gate::Held } else { gate }
     }
 
@@ -60,7 +70,8 @@ impl Cluster {
         })
     }
 
-    /// Describes the outcome of the task with the same id in the awaited job, or of that job if it has no such task.
+    /// Describes the outcome of the task with the same id in the awaited job, or of that job if it
+    /// has no such task.
     fn outcome_for(&self, dependency: &JobDependency, task: &TaskRecord) -> String {
         let counterpart = dependency.found.and_then(|other| self.latest_task(other, &task.id));
         self.outcome_of(&JobDependency {
@@ -72,7 +83,8 @@ impl Cluster {
     /// Blocks, releases or skips an unstarted task, according to its per-task start conditions.
     pub(in crate::state) fn settle_gate(&mut self, step: &mut Step, key: TaskKey) {
         let Some(task) = self.tasks.get(key) else { return };
-        let Some(job) = self.jobs.get(&task.job).filter(|job| job.record.takes_tasks().is_ok()) else {
+        let Some(job) = self.jobs.get(&task.job).filter(|job| job.record.takes_tasks().is_ok())
+        else {
             return;
         };
         let Some(start) = job.record.spec.start.as_deref() else { return };
@@ -87,33 +99,48 @@ impl Cluster {
                 let failure = FailureInfo::skipped(&self.outcome_for(dependency, task));
                 self.skip_task(step, key, failure);
             }
-            (TaskPlace::Ready, _) => self.change_task(step, key, |task| task.place = TaskPlace::Dependent),
+            (TaskPlace::Ready, _) => {
+                self.change_task(step, key, |task| task.place = TaskPlace::Dependent)
+            }
             (TaskPlace::Assigned { .. }, _) => self.recall_task(step, key),
             _ => {}
         }
     }
 
-    /// Rechecks the per-task start conditions of all tasks of a job, starting again at the first task.
+    /// Rechecks the per-task start conditions of all tasks of a job, starting again at the first
+    /// task.
     pub(in crate::state) fn regate(&mut self, step: &mut Step, job: JobKey) {
-        self.advance(step, CursorRecord { key: CursorKey::Gates(job), position: 0, work: Work::Gates });
+        self.advance(
+            step,
+            CursorRecord { key: CursorKey::Gates(job), position: 0, work: Work::Gates },
+        );
     }
 
-    /// Starts a pending recheck of the job's per-task start conditions now, instead of at the end of the command.
+    /// Starts a pending recheck of the job's per-task start conditions now, instead of at the end
+    /// of the command.
     pub(super) fn regate_now(&mut self, step: &mut Step, job: JobKey) {
         if step.gated_jobs.remove(&job) {
             self.regate(step, job);
         }
     }
 
-    /// Rechecks the start conditions of the job's next batch of tasks. Returns true when all tasks are done.
-    pub(in crate::state) fn gate_slice(&mut self, step: &mut Step, key: JobKey, position: &mut u64) -> bool {
+    /// Rechecks the start conditions of the job's next batch of tasks. Returns true when all tasks
+    /// are done.
+    pub(in crate::state) fn gate_slice(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        position: &mut u64,
+    ) -> bool {
         let Some(job) = self.jobs.get(&key).filter(|job| job.record.takes_tasks().is_ok()) else {
             return true;
         };
         let sets = job.ready.values().chain([&job.ready_gangs, &job.dependent, &job.held]);
         let manager = job.manager.map(|manager| manager.task).filter(|task| task.0 > *position);
-        let mut tasks: Vec<TaskKey> =
-            sets.flat_map(|set| Self::next_of(set, *position, step.budget)).chain(manager).collect();
+        let mut tasks: Vec<TaskKey> = sets
+            .flat_map(|set| Self::next_of(set, *position, step.budget))
+            .chain(manager)
+            .collect();
         tasks.sort_unstable();
         tasks.dedup();
         for task in tasks {

@@ -1,4 +1,5 @@
-//! The manager task of a job (`jobs-and-tasks.md` §9). Job preparation and release tasks are in `runs::chores`.
+//! The manager task of a job (`jobs-and-tasks.md` §9). Job preparation and release tasks are in
+//! `runs::chores`.
 
 use crate::state::cluster::Cluster;
 use crate::state::command::TaskAdd;
@@ -7,14 +8,16 @@ use crate::state::records::{JobRecord, TaskCounts, TaskPlace, TaskRecord};
 use crate::state::reply::{Refusal, RefusalCode};
 use crate::state::runs::exits::FinalEnd;
 use crate::state::step::Step;
-use lote_types::model::{AccountId, DisableTasks, JobKey, JobState, TaskId, TaskKey, TaskTies, Timestamp};
+use lote_types::model::{
+    AccountId, DisableTasks, JobKey, JobState, TaskId, TaskKey, TaskTies, Timestamp,
+};
 use lote_types::spec::{JobSpec, ManagerTask};
 
 pub(super) const REASON_MANAGER: &str = "JMComplete";
 
 impl Job {
-    /// Records this task as the job's manager if it has the manager's id and was created with the job. A later task that reuses the id is
-    /// not the manager.
+    /// Records this task as the job's manager if it has the manager's id and was created with the
+    /// job. A later task that reuses the id is not the manager.
     pub fn note_manager(&mut self, id: &TaskId, key: TaskKey, created: Timestamp) {
         if created == self.record.created
             && self.record.spec.manager.as_deref().is_some_and(|manager| manager.spec.id == *id)
@@ -37,18 +40,34 @@ impl Job {
     /// Whether `task` is the job's manager task and has `kill_job_on_completion` set.
     fn ends_with(&self, task: TaskKey) -> bool {
         self.manager.is_some_and(|manager| manager.task == task)
-            && self.record.spec.manager.as_deref().is_some_and(|manager| manager.kill_job_on_completion)
+            && self
+                .record
+                .spec
+                .manager
+                .as_deref()
+                .is_some_and(|manager| manager.kill_job_on_completion)
     }
 }
 
 impl Cluster {
     /// Refuses a manager task that needs packages which do not exist.
-    pub(in crate::state) fn check_manager(&self, account: AccountId, job: &JobSpec) -> Result<(), Refusal> {
-        job.manager.iter().try_for_each(|manager| self.check_packages(account, &manager.spec.packages))
+    pub(in crate::state) fn check_manager(
+        &self,
+        account: AccountId,
+        job: &JobSpec,
+    ) -> Result<(), Refusal> {
+        job.manager
+            .iter()
+            .try_for_each(|manager| self.check_packages(account, &manager.spec.packages))
     }
 
     /// Adds the manager task to a newly created job.
-    pub(in crate::state) fn add_manager(&mut self, step: &mut Step, job: JobKey, manager: ManagerTask) {
+    pub(in crate::state) fn add_manager(
+        &mut self,
+        step: &mut Step,
+        job: JobKey,
+        manager: ManagerTask,
+    ) {
         let add = TaskAdd {
             spec: manager.spec,
             slots: manager.slots,
@@ -57,17 +76,27 @@ impl Cluster {
             max_retry_count: manager.max_retry_count,
             ties: TaskTies::default(),
         };
-        // Ignore the result: the job has no other task yet, and the API layer checked for id clashes. If a schedule's packages were deleted
-        // in the meantime, the manager task fails on its node and reports the reason.
+        // Ignore the result: the job has no other task yet, and the API layer checked for id
+        // clashes. If a schedule's packages were deleted in the meantime, the manager task fails on
+        // its node and reports the reason.
         let _ = self.insert_task(step, job, &add);
         self.change_job(step, job, |record| record.empty_grace_until = None);
     }
 
-    /// Called before a task completes: if the task is the manager, its job may end with it. A manager that was stopped because the job is
-    /// being disabled does not end the job (spec §3.5).
-    pub(in crate::state) fn manager_ends(&self, step: &mut Step, job: JobKey, task: TaskKey, end: FinalEnd) {
-        let Some(record) = self.jobs.get(&job).filter(|record| record.ends_with(task)) else { return };
-        // Only the `Terminate` disable option stops the manager task. Otherwise a stopped manager has hit its own time limit.
+    /// Called before a task completes: if the task is the manager, its job may end with it. A
+    /// manager that was stopped because the job is being disabled does not end the job (spec §3.5).
+    pub(in crate::state) fn manager_ends(
+        &self,
+        step: &mut Step,
+        job: JobKey,
+        task: TaskKey,
+        end: FinalEnd,
+    ) {
+        let Some(record) = self.jobs.get(&job).filter(|record| record.ends_with(task)) else {
+            return;
+        };
+        // Only the `Terminate` disable option stops the manager task. Otherwise a stopped manager
+        // has hit its own time limit.
         let is_stopped = record.record.disable_tasks == Some(DisableTasks::Terminate);
         if end != FinalEnd::Stopped || record.record.state != JobState::Disabling || !is_stopped {
             step.managers.insert(job);
@@ -93,7 +122,8 @@ impl Cluster {
         }
     }
 
-    /// The number of slots that a task requested. An exclusive manager task actually occupies its whole node.
+    /// The number of slots that a task requested. An exclusive manager task actually occupies its
+    /// whole node.
     pub fn required_slots(&self, task: &TaskRecord) -> u16 {
         self.jobs.get(&task.job).map_or(task.slots, |job| job.needs(task).slots)
     }

@@ -1,4 +1,5 @@
-//! Index of a job's tasks by name. Neighbouring names are packed into blocks, so that a task costs only a few bytes.
+//! Index of a job's tasks by name. Neighbouring names are packed into blocks, so that a task costs
+//! only a few bytes.
 
 use crate::state::packing::{Text, put_difference, put_text, take_difference, take_text};
 use lote_types::model::{TaskId, TaskKey, compare_names};
@@ -9,7 +10,8 @@ use std::ops::Bound;
 /// Maximum tasks per block.
 const BLOCK_TASKS: usize = 64;
 
-/// Sort key of a task name. The name's first bytes are also stored as an integer, which makes most comparisons fast.
+/// Sort key of a task name. The name's first bytes are also stored as an integer, which makes most
+/// comparisons fast.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NameKey {
     beginning: u64,
@@ -62,7 +64,8 @@ impl Block {
         BlockReader { name: Text::new(), task: 0, rest: &self.bytes }
     }
 
-    /// Looks up `name`. Returns the number of names that sort before it, and its task key if the block contains it.
+    /// Looks up `name`. Returns the number of names that sort before it, and its task key if the
+    /// block contains it.
     fn find(&self, name: &[u8]) -> (usize, Option<TaskKey>) {
         let mut walk = self.walk();
         let mut before = 0;
@@ -87,7 +90,8 @@ impl Block {
             (before.task, before.rest) = (after.task, after.rest);
         }
         let is_there = order == Some(Ordering::Equal);
-        let has_next = if is_there { after.next().is_some() } else { order == Some(Ordering::Greater) };
+        let has_next =
+            if is_there { after.next().is_some() } else { order == Some(Ordering::Greater) };
         let start = self.bytes.len() - before.rest.len();
         let mut new = Vec::new();
         let mut last = (before.name.as_slice(), before.task);
@@ -103,7 +107,8 @@ impl Block {
         self.tasks = self.tasks + usize::from(task.is_some()) - usize::from(is_there);
     }
 
-    /// Merges the block's names with the sorted names in `new`. A new task whose name already exists goes to `taken`.
+    /// Merges the block's names with the sorted names in `new`. A new task whose name already
+    /// exists goes to `taken`.
     fn merged(&self, new: &[(TaskId, TaskKey)], taken: &mut Vec<TaskKey>) -> NameBlockPacker {
         let mut packer = NameBlockPacker::new(self.tasks + new.len());
         let mut old = self.walk();
@@ -165,7 +170,12 @@ impl NameBlockPacker {
     /// Creates a packer for about `names` names.
     fn new(names: usize) -> NameBlockPacker {
         let size = names.div_ceil(names.div_ceil(BLOCK_TASKS).max(1));
-        NameBlockPacker { size, last: (Text::new(), 0), first_block: Block::default(), others: Vec::new() }
+        NameBlockPacker {
+            size,
+            last: (Text::new(), 0),
+            first_block: Block::default(),
+            others: Vec::new(),
+        }
     }
 
     fn block(&mut self) -> &mut Block {
@@ -176,7 +186,10 @@ impl NameBlockPacker {
         if self.block().tasks == self.size {
             let room = self.block().bytes.len();
             self.block().bytes.shrink_to_fit();
-            self.others.push((Text::from_slice(name), Block { bytes: Vec::with_capacity(room), tasks: 0 }));
+            self.others.push((
+                Text::from_slice(name),
+                Block { bytes: Vec::with_capacity(room), tasks: 0 },
+            ));
             self.last = (Text::new(), 0);
         }
         let block = self.others.last_mut().map_or(&mut self.first_block, |(_, block)| block);
@@ -197,7 +210,8 @@ fn id_of(name: &[u8]) -> Option<TaskId> {
 pub(in crate::state) struct Names {
     /// The names that sort before all other blocks.
     first_block: Block,
-    /// The remaining blocks. A block's map key is <= its first name, and > every name in the previous block.
+    /// The remaining blocks. A block's map key is <= its first name, and > every name in the
+    /// previous block.
     others: BTreeMap<NameKey, Block>,
     len: usize,
     /// Lower bound of the task keys. The task with this key may have been removed.
@@ -245,8 +259,9 @@ impl Names {
         self.set(id, Some(task));
     }
 
-    /// Inserts many tasks with distinct names. Returns, unordered, the tasks skipped because their name already exists. Unpacks each block
-    /// only once, whereas [`Names::insert`] unpacks it for each task.
+    /// Inserts many tasks with distinct names. Returns, unordered, the tasks skipped because their
+    /// name already exists. Unpacks each block only once, whereas [`Names::insert`] unpacks it for
+    /// each task.
     pub fn insert_new(&mut self, mut tasks: Vec<(TaskId, TaskKey)>) -> Vec<TaskKey> {
         self.first = self.first.into_iter().chain(tasks.iter().map(|(_, task)| *task)).min();
         tasks.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
@@ -255,7 +270,8 @@ impl Names {
         while let Some((id, _)) = rest.first() {
             let named = NameKey::of(id);
             let next = self.others.range((Bound::Excluded(&named), Bound::Unbounded)).next();
-            let count = next.map_or(rest.len(), |(next, _)| rest.partition_point(|(id, _)| *id < next.id));
+            let count =
+                next.map_or(rest.len(), |(next, _)| rest.partition_point(|(id, _)| *id < next.id));
             let (new, later) = rest.split_at(count);
             let other = self.others.range_mut(..=&named).next_back();
             let block = other.map_or(&mut self.first_block, |(_, block)| block);
@@ -273,7 +289,8 @@ impl Names {
         self.set(id, None);
     }
 
-    /// A lower bound of the task keys in this index: where to start iterating the tasks in creation order.
+    /// A lower bound of the task keys in this index: where to start iterating the tasks in creation
+    /// order.
     pub fn first(&self) -> Option<TaskKey> {
         self.first
     }
@@ -292,7 +309,8 @@ impl Names {
         let start = after.as_ref().and_then(|after| self.others.range(..=after).next_back());
         let first = start.is_none().then_some(&self.first_block);
         let from = start.map_or(Bound::Unbounded, |(start, _)| Bound::Included(start));
-        let others = self.others.range::<NameKey, _>((from, Bound::Unbounded)).map(|(_, block)| block);
+        let others =
+            self.others.range::<NameKey, _>((from, Bound::Unbounded)).map(|(_, block)| block);
         let tasks = first.into_iter().chain(others).flat_map(Block::iter);
         tasks.skip_while(move |(id, _)| after.as_ref().is_some_and(|after| *id <= after.id))
     }
@@ -314,7 +332,9 @@ mod tests {
     #[test]
     fn tasks_are_found_by_name_without_regard_to_case_and_in_its_order() {
         let mut names = Names::default();
-        for (name, task) in [("b", 1), ("render-0010", 2), ("Render-0009", 3), ("a", 4), ("render-00", 5)] {
+        for (name, task) in
+            [("b", 1), ("render-0010", 2), ("Render-0009", 3), ("a", 4), ("render-00", 5)]
+        {
             assert!(!names.has(&id(name)));
             names.insert(&id(name), TaskKey(task));
         }

@@ -1,7 +1,8 @@
 //! Jobs whose tasks are still being submitted.
 //!
-//! A job whose submission takes several commands is *partial* until the last command. Its tasks do not start before then, and the cluster
-//! deletes the job if the commands stop arriving. So an incomplete job never runs, even if the client or a coordinator fails.
+//! A job whose submission takes several commands is *partial* until the last command. Its tasks do
+//! not start before then, and the cluster deletes the job if the commands stop arriving. So an
+//! incomplete job never runs, even if the client or a coordinator fails.
 
 use super::EMPTY_GRACE_MS;
 use crate::state::cluster::Cluster;
@@ -10,8 +11,8 @@ use crate::state::step::Step;
 use lote_types::model::{AllTasksAction, JobKey, Timestamp};
 use lote_types::spec::JobSpec;
 
-/// How long a partial job waits for more tasks before it is deleted. The actual wait may be as short as half of this timeout; clients retry
-/// a request for 30 s.
+/// How long a partial job waits for more tasks before it is deleted. The actual wait may be as
+/// short as half of this timeout; clients retry a request for 30 s.
 const PARTIAL_MS: u64 = 180_000;
 
 /// The deadline by which a new job must receive tasks; `None` if it has no such deadline.
@@ -19,26 +20,33 @@ pub(super) fn first_due(spec: &JobSpec, now: Timestamp) -> Option<Timestamp> {
     if spec.is_partial {
         Some(now.plus_ms(PARTIAL_MS))
     } else {
-        (spec.on_all_tasks_complete == AllTasksAction::TerminateJob).then(|| now.plus_ms(EMPTY_GRACE_MS))
+        (spec.on_all_tasks_complete == AllTasksAction::TerminateJob)
+            .then(|| now.plus_ms(EMPTY_GRACE_MS))
     }
 }
 
 impl Cluster {
-    /// Called after tasks were added: clears an empty job's deadline for its first task, or extends a partial job's deadline.
+    /// Called after tasks were added: clears an empty job's deadline for its first task, or extends
+    /// a partial job's deadline.
     pub(in crate::state) fn note_added_tasks(&mut self, step: &mut Step, key: JobKey) {
-        let Some((job, due)) = self.job(key).and_then(|job| Some((job, job.empty_grace_until?))) else {
+        let Some((job, due)) = self.job(key).and_then(|job| Some((job, job.empty_grace_until?)))
+        else {
             return;
         };
-        // Extend a partial job's deadline only when less than half of the timeout remains, because each extension writes the job's row.
+        // Extend a partial job's deadline only when less than half of the timeout remains, because
+        // each extension writes the job's row.
         if !job.spec.is_partial || due.since_ms(step.now) < PARTIAL_MS / 2 {
             let due = job.spec.is_partial.then(|| step.now.plus_ms(PARTIAL_MS));
             self.change_job(step, key, |record| record.empty_grace_until = due);
         }
     }
 
-    /// Handles the expiry of a job's deadline for receiving tasks. Refuses if the deadline has not passed.
+    /// Handles the expiry of a job's deadline for receiving tasks. Refuses if the deadline has not
+    /// passed.
     pub(in crate::state) fn check_empty_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
-        let job = self.job(key).filter(|job| job.empty_grace_until.is_some_and(|until| until <= step.now));
+        let job = self
+            .job(key)
+            .filter(|job| job.empty_grace_until.is_some_and(|until| until <= step.now));
         if job.ok_or(RefusalCode::Fenced)?.spec.is_partial {
             self.begin_delete(step, key, false);
         } else {

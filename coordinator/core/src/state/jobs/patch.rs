@@ -15,11 +15,16 @@ use lote_types::model::{AllTasksAction, Demand, JobId, JobKey, JobState, TaskKey
 use lote_types::spec::JobPatch;
 use std::sync::Arc;
 
-/// Whether the patch is allowed on a completed job: it changes only who may read the job, or whether the job is kept.
+/// Whether the patch is allowed on a completed job: it changes only who may read the job, or
+/// whether the job is kept.
 fn applies_after_the_end(patch: &JobPatch) -> bool {
     let Some(others) = &patch.others else { return false };
     let is_alone = *patch == JobPatch { others: Some(others.clone()), ..JobPatch::default() };
-    is_alone && others.members().keys().all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
+    is_alone
+        && others
+            .members()
+            .keys()
+            .all(|name| [people::SHARE, retention::KEEP].contains(&name.as_str()))
 }
 
 fn grows(before: &Demand, after: &Demand) -> bool {
@@ -60,17 +65,24 @@ impl Cluster {
         let key = record.key;
         if moves && record.spec.auto_pool.is_some() {
             return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState).because(
-                "a job cannot leave the pool that was made for it; of that only keepAlive can change",
+                "a job cannot leave the pool that was made for it; of that only keepAlive can \
+                 change",
             ));
         }
-        // Patch the pool id only if the job moves, so that an id which differs only in case does not change the stored spelling.
-        let mut spec =
-            record.spec.patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
+        // Patch the pool id only if the job moves, so that an id which differs only in case does
+        // not change the stored spelling.
+        let mut spec = record
+            .spec
+            .patched(&JobPatch { pool: patch.pool.clone().filter(|_| moves), ..patch.clone() });
         people::keep_owner(&record.spec, &mut spec);
         let changes_auto_pool = spec.auto_pool != record.spec.auto_pool;
         if let Some(request) = &patch.request {
-            // Refuse a new resource request once tasks are assigned or completed: tasks release the amounts that the request states.
-            if self.jobs.get(&key).is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
+            // Refuse a new resource request once tasks are assigned or completed: tasks release the
+            // amounts that the request states.
+            if self
+                .jobs
+                .get(&key)
+                .is_some_and(|job| job.used_slots > 0 || job.record.counts.completed() > 0)
             {
                 return Err(Refusal::new(RefusalCode::OperationInvalidForCurrentState)
                     .because("only a job that has not started can ask for other resources"));
@@ -87,13 +99,15 @@ impl Cluster {
         }
         let version = self.next_version(step);
         let becomes_automatic = patch.on_all_tasks_complete == Some(AllTasksAction::TerminateJob);
-        // The client sets `terminatejob` as the last step of a submission, so the job is no longer partial.
+        // The client sets `terminatejob` as the last step of a submission, so the job is no longer
+        // partial.
         spec.is_partial &= !becomes_automatic;
         self.change_job(step, key, |record| {
             record.version = version;
             record.spec = Arc::new(spec);
             if becomes_automatic && !automatic {
-                // The job now ends when all its tasks have ended. Only a job that was created with that setting waits for its first task.
+                // The job now ends when all its tasks have ended. Only a job that was created with
+                // that setting waits for its first task.
                 record.empty_grace_until = None;
             }
         });
@@ -113,7 +127,8 @@ impl Cluster {
         Ok(Outcome::Record(version))
     }
 
-    /// Restarts the waiting time of a job that has grown. Otherwise a small job could become overdue, and then take a large job's room.
+    /// Restarts the waiting time of a job that has grown. Otherwise a small job could become
+    /// overdue, and then take a large job's room.
     pub(in crate::state) fn restart_waiting(&mut self, step: &mut Step, key: JobKey) {
         if self.version() >= ClusterVersion::V12
             && let Some(job) = self.jobs.get_mut(&key)
@@ -129,15 +144,18 @@ impl Cluster {
         }
     }
 
-    /// Asks nodes to return assigned but unstarted tasks while the job exceeds `maxParallelTasks`. Stops early if the command's record
-    /// budget runs out.
+    /// Asks nodes to return assigned but unstarted tasks while the job exceeds `maxParallelTasks`.
+    /// Stops early if the command's record budget runs out.
     fn recall_above_limit(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let Ok(limit) = u64::try_from(job.record.spec.max_parallel_tasks) else { return };
-        let above = usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
+        let above =
+            usize::try_from(job.live.saturating_sub(limit)).unwrap_or(usize::MAX).min(step.budget);
         let waits = |task: &TaskKey| {
             let task = self.tasks.get(*task);
-            task.is_some_and(|t| matches!(t.place, TaskPlace::Assigned { .. }) && t.ending.is_none())
+            task.is_some_and(|t| {
+                matches!(t.place, TaskPlace::Assigned { .. }) && t.ending.is_none()
+            })
         };
         let held: Vec<TaskKey> = job.held.iter().collect();
         let tasks: Vec<TaskKey> = held.into_iter().rev().filter(waits).take(above).collect();
@@ -159,9 +177,12 @@ mod tests {
     #[test]
     fn only_a_job_that_grows_waits_anew() {
         let cores = |cores| {
-            let demand =
-                Demand { resources: Resources { cores, ..Resources::default() }, ..Demand::default() };
-            let patch = Box::new(JobPatch { request: Some(Box::new(demand)), ..JobPatch::default() });
+            let demand = Demand {
+                resources: Resources { cores, ..Resources::default() },
+                ..Demand::default()
+            };
+            let patch =
+                Box::new(JobPatch { request: Some(Box::new(demand)), ..JobPatch::default() });
             Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch }
         };
         let time = |seconds| Action::TaskPut {
@@ -179,7 +200,9 @@ mod tests {
         w.task("j", "1");
         let since = |w: &World| w.cluster.jobs.get(&w.job_record("j").key).unwrap().waiting_since();
 
-        for (change, restarts) in [(cores(4), true), (cores(2), false), (time(60), false), (time(90), true)] {
+        for (change, restarts) in
+            [(cores(4), true), (cores(2), false), (time(60), false), (time(90), true)]
+        {
             let before = since(&w);
             w.pass_ms(1_000);
             w.ok(change);

@@ -1,4 +1,5 @@
-//! Retention of ended jobs, per account. Jobs are kept for ever unless an operator sets a retention time.
+//! Retention of ended jobs, per account. Jobs are kept for ever unless an operator sets a retention
+//! time.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -7,7 +8,8 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use lote_types::model::{AccountId, JobState, Timestamp};
 
-/// Name of the job property (in [`Others`](lote_types::model::Others)) that exempts the job from automatic deletion.
+/// Name of the job property (in [`Others`](lote_types::model::Others)) that exempts the job from
+/// automatic deletion.
 pub const KEEP: &str = "keep";
 /// Minimum retention time, in milliseconds: users must be able to see how their jobs ended.
 pub const LEAST_MS: u64 = 60 * 60 * 1_000;
@@ -19,7 +21,11 @@ impl Cluster {
     }
 
     /// Sets how long the account keeps ended jobs; `None` keeps them for ever.
-    pub(in crate::state) fn set_retention(&mut self, step: &mut Step, keep_ms: Option<u64>) -> Reply {
+    pub(in crate::state) fn set_retention(
+        &mut self,
+        step: &mut Step,
+        keep_ms: Option<u64>,
+    ) -> Reply {
         if keep_ms.is_some_and(|keep_ms| keep_ms < LEAST_MS) {
             let why = "Jobs are kept for an hour at least.";
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
@@ -40,7 +46,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a job's retention time has passed, so that it is due for deletion. A job and its retries are deleted together.
+    /// Whether a job's retention time has passed, so that it is due for deletion. A job and its
+    /// retries are deleted together.
     pub fn is_outdated(&self, job: &JobRecord, now: Timestamp, keep_ms: u64) -> bool {
         let is_due = |run: &JobRecord| {
             matches!(run.state, JobState::Completed | JobState::Deleting)
@@ -80,8 +87,8 @@ mod tests {
         w.ok(set(Some(LEAST_MS)));
         assert_eq!(w.cluster.retentions().collect::<Vec<_>>(), [(ACCOUNT, LEAST_MS)]);
         let outdated = |w: &World, now: Timestamp| {
-            let jobs =
-                ["old", "kept", "open"].map(|job| w.cluster.is_outdated(w.job_record(job), now, LEAST_MS));
+            let jobs = ["old", "kept", "open"]
+                .map(|job| w.cluster.is_outdated(w.job_record(job), now, LEAST_MS));
             assert_eq!(jobs[1..], [false, false]);
             jobs[0]
         };

@@ -1,8 +1,10 @@
 //! Job retries, which are shown as part of the original job (since cluster version 11).
 //!
-//! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec names the first job. The first job and
-//! its retries are the job's *runs*. Among tasks with the same id, the task in the latest run counts, and the others are *superseded*.
-//! Dependencies and Lote's own views ignore superseded tasks. This data is derived from the records and is not stored.
+//! In Azure's interface a completed job stays completed, so a retry is a job of its own whose spec
+//! names the first job. The first job and its retries are the job's *runs*. Among tasks with the
+//! same id, the task in the latest run counts, and the others are *superseded*. Dependencies and
+//! Lote's own views ignore superseded tasks. This data is derived from the records and is not
+//! stored.
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
@@ -51,7 +53,8 @@ impl Superseded {
 }
 
 impl JobRecord {
-    /// Returns the key of the original job if this job is a retry, and otherwise this job's own key.
+    /// Returns the key of the original job if this job is a retry, and otherwise this job's own
+    /// key.
     pub fn first_run(&self) -> JobKey {
         self.spec.retry_of.unwrap_or(self.key)
     }
@@ -65,9 +68,13 @@ impl JobRecord {
 impl Cluster {
     /// Checks that the job `of` may be retried, and returns the key of the original job.
     pub(super) fn check_retry(&self, account: AccountId, of: JobKey) -> Result<JobKey, Refusal> {
-        let job = self.job(of).filter(|job| job.account == account).ok_or(RefusalCode::JobNotFound)?;
+        let job =
+            self.job(of).filter(|job| job.account == account).ok_or(RefusalCode::JobNotFound)?;
         if self.retries.get(&job.first_run()).is_some_and(|retries| retries.len() >= RETRIES_MAX) {
-            let why = format!("The job `{}` has {RETRIES_MAX} retries; --id makes a job of its own.", job.id);
+            let why = format!(
+                "The job `{}` has {RETRIES_MAX} retries; --id makes a job of its own.",
+                job.id
+            );
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         Ok(job.first_run())
@@ -83,7 +90,11 @@ impl Cluster {
     pub(super) fn leave_retries(&mut self, step: &mut Step, key: JobKey) {
         let Some(first) = self.job(key).and_then(|job| job.spec.retry_of) else { return };
         self.tell_of_end(step, key);
-        if self.retries.get_mut(&first).is_some_and(|retries| retries.remove(&key) && retries.is_empty()) {
+        if self
+            .retries
+            .get_mut(&first)
+            .is_some_and(|retries| retries.remove(&key) && retries.is_empty())
+        {
             self.retries.remove(&first);
         }
     }
@@ -98,7 +109,8 @@ impl Cluster {
         self.run_jobs(job).map(|run| &run.record)
     }
 
-    /// Among a job and its retries, returns the latest unfinished run, or the latest run if all have ended. Users see that run's state.
+    /// Among a job and its retries, returns the latest unfinished run, or the latest run if all
+    /// have ended. Users see that run's state.
     pub fn current_run<'a>(&'a self, job: &'a JobRecord) -> &'a JobRecord {
         if job.state == JobState::Deleting || !self.retries.contains_key(&job.key) {
             return job;
@@ -107,15 +119,19 @@ impl Cluster {
         runs().find(|run| run.state != JobState::Completed).or_else(|| runs().next()).unwrap_or(job)
     }
 
-    /// Returns a job's record merged with its retries, for display: the current run's spec and state, and the latest task counts.
+    /// Returns a job's record merged with its retries, for display: the current run's spec and
+    /// state, and the latest task counts.
     pub fn with_retries<'a>(&'a self, job: &'a JobRecord) -> Cow<'a, JobRecord> {
-        let Some(first) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key)) else {
+        let Some(first) = self.job(job.key).filter(|job| self.retries.contains_key(&job.key))
+        else {
             return Cow::Borrowed(job);
         };
         let run = self.current_run(first);
-        // Look for tasks that a cancelled or skipped run left unfinished and that no retry has replaced.
+        // Look for tasks that a cancelled or skipped run left unfinished and that no retry has
+        // replaced.
         let has_left_tasks = |run: &&Job| run.record.counts.active > run.superseded.counts.active;
-        let ended_by = self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
+        let ended_by =
+            self.run_jobs(job.key).rev().find(has_left_tasks).map_or(run, |run| &run.record);
         Cow::Owned(JobRecord {
             key: first.key,
             id: first.id.clone(),
@@ -137,8 +153,8 @@ impl Cluster {
         self.tasks.get(self.run_jobs(job).rev().find_map(|run| run.tasks.get(id))?)
     }
 
-    /// Lists a job's tasks in id order after `position`, taking each task from its latest retry. Includes tasks that exist only in a retry,
-    /// as in a resumed job.
+    /// Lists a job's tasks in id order after `position`, taking each task from its latest retry.
+    /// Includes tasks that exist only in a retry, as in a resumed job.
     pub fn latest_tasks<'a>(
         &'a self,
         job: JobKey,
@@ -147,7 +163,10 @@ impl Cluster {
         let mut runs: Vec<_> =
             self.runs(job).map(|run| self.tasks_of(run.key, position).peekable()).collect();
         std::iter::from_fn(move || {
-            let next = runs.iter_mut().filter_map(|run| run.peek().copied()).min_by_key(|&task| &task.id)?;
+            let next = runs
+                .iter_mut()
+                .filter_map(|run| run.peek().copied())
+                .min_by_key(|&task| &task.id)?;
             for run in &mut runs {
                 run.next_if(|task| task.id == next.id);
             }
@@ -157,7 +176,11 @@ impl Cluster {
 
     /// The latest run of this task among `job` and its retries.
     pub fn latest_of<'a>(&'a self, job: JobKey, task: &'a TaskRecord) -> &'a TaskRecord {
-        if self.is_superseded(task) { self.latest_task(job, &task.id).unwrap_or(task) } else { task }
+        if self.is_superseded(task) {
+            self.latest_task(job, &task.id).unwrap_or(task)
+        } else {
+            task
+        }
     }
 
     /// Whether a later retry of the job has a task with the same id.
@@ -171,7 +194,8 @@ impl Cluster {
             return self.task_counts(job);
         }
         let sum = |of: fn(&TaskCounts) -> u64| -> u64 {
-            let counted = |run: &Job| of(&run.record.counts).saturating_sub(of(&run.superseded.counts));
+            let counted =
+                |run: &Job| of(&run.record.counts).saturating_sub(of(&run.superseded.counts));
             self.run_jobs(job.key).map(counted).sum()
         };
         TaskCounts {
@@ -186,12 +210,13 @@ impl Cluster {
         }
     }
 
-    /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped tasks, each as its latest retry.
+    /// Returns the jobs that depended on the success of `job` and were skipped or may have skipped
+    /// tasks, each as its latest retry.
     pub fn skipped_followers(&self, job: JobKey) -> Vec<&JobRecord> {
         let is_let_down = |follower: &&JobRecord| {
             let mut unmet = follower.spec.start.iter().flat_map(|start| start.unmet());
-            let is_latest =
-                self.runs(follower.first_run()).next_back().map(|run| run.key) == Some(follower.key);
+            let is_latest = self.runs(follower.first_run()).next_back().map(|run| run.key)
+                == Some(follower.key);
             is_latest
                 && follower.state != JobState::Deleting
                 && unmet.any(|dependency| match dependency.until {
@@ -201,13 +226,18 @@ impl Cluster {
                     _ => false,
                 })
         };
-        let followers = self.followers.of(job).into_iter().filter_map(|follower| self.job(follower));
+        let followers =
+            self.followers.of(job).into_iter().filter_map(|follower| self.job(follower));
         followers.filter(is_let_down).collect()
     }
 
-    /// Recomputes which tasks with this id are superseded, after a task was added to the job or removed from it.
+    /// Recomputes which tasks with this id are superseded, after a task was added to the job or
+    /// removed from it.
     pub(in crate::state) fn note_run(&mut self, step: &mut Step, job: JobKey, id: &TaskId) {
-        let first = self.job(job).map(JobRecord::first_run).filter(|first| self.retries.contains_key(first));
+        let first = self
+            .job(job)
+            .map(JobRecord::first_run)
+            .filter(|first| self.retries.contains_key(first));
         if let Some(first) = first {
             self.mark_superseded(first, id);
             self.tell_of_task(step, job, id);
@@ -215,7 +245,8 @@ impl Cluster {
     }
 
     fn mark_superseded(&mut self, first: JobKey, id: &TaskId) {
-        let tasks: Vec<TaskKey> = self.run_jobs(first).filter_map(|run| run.tasks.get(id)).collect();
+        let tasks: Vec<TaskKey> =
+            self.run_jobs(first).filter_map(|run| run.tasks.get(id)).collect();
         for key in &tasks {
             let Some(task) = self.tasks.get(*key) else { continue };
             let Some(job) = self.jobs.get_mut(&task.job) else { continue };

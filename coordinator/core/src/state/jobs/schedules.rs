@@ -1,7 +1,9 @@
-//! Job schedules: their states, the operations on them, and the jobs they make (`jobs-and-tasks.md` §10).
+//! Job schedules: their states, the operations on them, and the jobs they make
+//! (`jobs-and-tasks.md` §10).
 //!
-//! The [`Timetable`] decides when a job may be created. [`Cluster::settle_schedule`] consults it whenever the schedule changes, one of its
-//! jobs ends or is deleted, or a deadline passes ([`Deadline::Schedule`]).
+//! The [`Timetable`] decides when a job may be created. [`Cluster::settle_schedule`] consults it
+//! whenever the schedule changes, one of its jobs ends or is deleted, or a deadline passes
+//! ([`Deadline::Schedule`]).
 
 use super::timetable::Timetable;
 use crate::state::cluster::{Cluster, Event, LoadError};
@@ -62,7 +64,10 @@ impl ScheduleRecord {
         if self.state == state {
             return;
         }
-        if matches!(self.state, ScheduleState::Active | ScheduleState::Disabled | ScheduleState::Completed) {
+        if matches!(
+            self.state,
+            ScheduleState::Active | ScheduleState::Disabled | ScheduleState::Completed
+        ) {
             self.previous_state = Some((self.state, self.state_changed));
         }
         self.state = state;
@@ -78,8 +83,11 @@ impl Cluster {
                 .schedules
                 .get(&existing)
                 .is_some_and(|schedule| schedule.record.state == ScheduleState::Deleting);
-            let code =
-                if deleting { RefusalCode::JobScheduleBeingDeleted } else { RefusalCode::JobScheduleExists };
+            let code = if deleting {
+                RefusalCode::JobScheduleBeingDeleted
+            } else {
+                RefusalCode::JobScheduleExists
+            };
             return Err(code.into());
         }
         let taken = JobId::new(spec.id.as_str()).is_ok_and(|id| account.jobs.contains_key(&id));
@@ -121,8 +129,9 @@ impl Cluster {
     pub(in crate::state) fn enter_schedule(&mut self, schedule: Schedule) -> Result<(), LoadError> {
         let record = &schedule.record;
         let account = self.accounts.get_mut(&record.account);
-        let account = account
-            .ok_or_else(|| LoadError::Inconsistent(format!("schedule {} has no account", record.key)))?;
+        let account = account.ok_or_else(|| {
+            LoadError::Inconsistent(format!("schedule {} has no account", record.key))
+        })?;
         account.schedules.insert(record.id.clone(), record.key);
         account.note_queued(
             &owner_of(&record.spec.job),
@@ -177,7 +186,9 @@ impl Cluster {
         let record = &self.schedules.get(&key).ok_or_else(missing)?.record;
         condition.check(record.version)?;
         match change {
-            ScheduleChange::Delete | ScheduleChange::Discard if record.state == ScheduleState::Deleting => {
+            ScheduleChange::Delete | ScheduleChange::Discard
+                if record.state == ScheduleState::Deleting =>
+            {
                 return Err(RefusalCode::JobScheduleBeingDeleted.into());
             }
             ScheduleChange::Delete | ScheduleChange::Discard => {}
@@ -221,7 +232,10 @@ impl Cluster {
             ScheduleChange::Delete | ScheduleChange::Discard => {
                 let is_forced = *change == ScheduleChange::Discard;
                 let work = if is_forced { Work::Discard } else { Work::ScheduleDelete };
-                self.advance(step, CursorRecord { key: CursorKey::Schedule(key), position: 0, work });
+                self.advance(
+                    step,
+                    CursorRecord { key: CursorKey::Schedule(key), position: 0, work },
+                );
             }
             ScheduleChange::Disable | ScheduleChange::Enable => {}
         }
@@ -255,7 +269,11 @@ impl Cluster {
     }
 
     /// The schedule that created a job, if that schedule still exists.
-    pub(in crate::state) fn schedule_of(&self, account: AccountId, job: &JobId) -> Option<ScheduleKey> {
+    pub(in crate::state) fn schedule_of(
+        &self,
+        account: AccountId,
+        job: &JobId,
+    ) -> Option<ScheduleKey> {
         self.accounts.get(&account)?.schedules.get(&job.schedule()?).copied()
     }
 
@@ -269,7 +287,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Re-evaluates a schedule: creates a job if one is due, sets the next wake-up time, or completes or removes the schedule.
+    /// Re-evaluates a schedule: creates a job if one is due, sets the next wake-up time, or
+    /// completes or removes the schedule.
     pub(in crate::state) fn settle_schedule(&mut self, step: &mut Step, key: ScheduleKey) {
         let Some(schedule) = self.schedules.get(&key) else { return };
         let unfinished = self.unfinished_job(key).is_some();
@@ -291,7 +310,8 @@ impl Cluster {
             }
             ScheduleState::Terminating if !unfinished => self.complete_schedule(step, key),
             ScheduleState::Deleting
-                if schedule.jobs.is_empty() && !self.cursors.contains_key(&CursorKey::Schedule(key)) =>
+                if schedule.jobs.is_empty()
+                    && !self.cursors.contains_key(&CursorKey::Schedule(key)) =>
             {
                 self.remove_schedule(step, key);
             }
@@ -313,8 +333,8 @@ impl Cluster {
             self.make_notification(step, job, *template);
         }
 
-        // The first run time (`slot`) may be earlier than the schedule's creation. Record the creation time then, so that a recurrence that
-        // is changed later counts from there.
+        // The first run time (`slot`) may be earlier than the schedule's creation. Record the
+        // creation time then, so that a recurrence that is changed later counts from there.
         self.change_schedule(step, key, |record| {
             record.jobs_made = number;
             record.served = Some(slot.max(record.created));
@@ -322,7 +342,8 @@ impl Cluster {
         });
     }
 
-    /// Creates the job that reports the end of the schedule's job `about`. It is deleted with the schedule, and never delays the next job.
+    /// Creates the job that reports the end of the schedule's job `about`. It is deleted with the
+    /// schedule, and never delays the next job.
     fn make_notification(&mut self, step: &mut Step, about: JobKey, template: JobSpec) {
         let Some(job) = self.job(about) else { return };
         // The API has checked that the schedule's id leaves room for the suffix.
@@ -334,7 +355,10 @@ impl Cluster {
             id,
             pool: job.spec.pool.clone(),
             start: StartConditions { after, ..StartConditions::default() }.for_spec(),
-            metadata: vec![MetadataItem { name: NOTIFY_METADATA.to_owned(), value: job.id.to_string() }],
+            metadata: vec![MetadataItem {
+                name: NOTIFY_METADATA.to_owned(),
+                value: job.id.to_string(),
+            }],
             ..template
         };
         spec.set_owner(job.spec.owner().as_ref());
@@ -364,12 +388,15 @@ impl Cluster {
 
     /// Deletes the shared pool of an ended schedule, unless the pool is to be kept.
     fn end_schedule_pool(&mut self, step: &mut Step, key: ScheduleKey) {
-        if let Some(spec) = self.schedules.get(&key).map(|schedule| Arc::clone(&schedule.record.spec)) {
+        if let Some(spec) =
+            self.schedules.get(&key).map(|schedule| Arc::clone(&schedule.record.spec))
+        {
             self.drop_schedule_pool(step, key, &spec.job);
         }
     }
 
-    /// Starts deleting the next batch of a schedule's jobs, after job key `position`. Returns `true` when no jobs remain.
+    /// Starts deleting the next batch of a schedule's jobs, after job key `position`. Returns
+    /// `true` when no jobs remain.
     pub(in crate::state) fn schedule_slice(
         &mut self,
         step: &mut Step,
@@ -385,7 +412,8 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
-            // An empty job is removed at once, so charge this command's record budget for the job's rows and its entry in the schedule.
+            // An empty job is removed at once, so charge this command's record budget for the job's
+            // rows and its entry in the schedule.
             step.budget = step.budget.saturating_sub(3);
             if self.jobs.get(&job).is_some_and(|job| job.record.state != JobState::Deleting) {
                 self.begin_delete(step, job, force);

@@ -21,8 +21,9 @@ pub enum JobFilter<'a> {
 pub type End = Timestamp;
 pub const NOT_YET: End = Timestamp(u64::MAX);
 
-/// Index of jobs by filter ([`JobFilter`]) and end time. Only a hash of the filter is stored, to save memory with long names and many jobs.
-/// After a hash collision, a search also returns jobs that do not match.
+/// Index of jobs by filter ([`JobFilter`]) and end time. Only a hash of the filter is stored, to
+/// save memory with long names and many jobs. After a hash collision, a search also returns jobs
+/// that do not match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::state) struct JobSearchIndex(BTreeSet<(u32, End, JobKey)>);
 
@@ -45,9 +46,17 @@ pub(in crate::state) fn end_of(record: &JobRecord) -> End {
 }
 
 impl JobSearchIndex {
-    /// Moves a job in the index from end time `from` to `to`. `from` is `None` for a new job, `to` is `None` for a removed job.
-    pub fn note(&mut self, (record, owner): (&JobRecord, &Person), from: Option<End>, to: Option<End>) {
-        for group in [JobFilter::All, JobFilter::Named(name(record)), JobFilter::Of(owner.as_deref())] {
+    /// Moves a job in the index from end time `from` to `to`. `from` is `None` for a new job, `to`
+    /// is `None` for a removed job.
+    pub fn note(
+        &mut self,
+        (record, owner): (&JobRecord, &Person),
+        from: Option<End>,
+        to: Option<End>,
+    ) {
+        for group in
+            [JobFilter::All, JobFilter::Named(name(record)), JobFilter::Of(owner.as_deref())]
+        {
             let group = group.hash();
             if let Some(end) = from {
                 self.0.remove(&(group, end, record.key));
@@ -75,7 +84,8 @@ impl Cluster {
         self.jobs.get(&key).map(|job| name(&job.record))
     }
 
-    /// Lists jobs that match `group` and are unfinished or ended at or after `since`, latest end first. `before` is the paging position.
+    /// Lists jobs that match `group` and are unfinished or ended at or after `since`, latest end
+    /// first. `before` is the paging position.
     pub fn jobs_in(
         &self,
         account: AccountId,
@@ -86,7 +96,10 @@ impl Cluster {
         let hash = group.hash();
         let (end, key) = before.unwrap_or((NOT_YET, JobKey(u32::MAX)));
         let from = (hash, since.min(end), JobKey(0));
-        let jobs = self.accounts.get(&account).map(|account| account.groups.0.range(from..(hash, end, key)));
+        let jobs = self
+            .accounts
+            .get(&account)
+            .map(|account| account.groups.0.range(from..(hash, end, key)));
         let jobs = jobs.into_iter().flat_map(Iterator::rev);
         jobs.filter_map(|(_, end, key)| Some((*end, self.job(*key)?)))
     }

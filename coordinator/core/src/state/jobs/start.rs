@@ -1,11 +1,12 @@
 //! The start conditions of a job: hold, begin time and dependencies (since cluster version 11).
 //!
-//! The conditions are in the job's spec, and the job's state follows from them: [`Cluster::settle_start`] removes the met conditions, keeps
-//! the job disabled while any condition blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
+//! The conditions are in the job's spec, and the job's state follows from them:
+//! [`Cluster::settle_start`] removes the met conditions, keeps the job disabled while any condition
+//! blocks it, and skips the job if its dependencies can no longer be met. `following` judges the
 //! dependencies, and `gates` applies the conditions that concern single tasks.
 //!
-//! A job whose spec has no `start` field follows the rules of older releases, which represent all three conditions by the state `disabled`.
-//! The field is added when a condition first changes.
+//! A job whose spec has no `start` field follows the rules of older releases, which represent all
+//! three conditions by the state `disabled`. The field is added when a condition first changes.
 
 use super::following::REASON_SKIPPED;
 use crate::state::cluster::Cluster;
@@ -15,7 +16,9 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{DisableTasks, JobId, JobKey, JobState, TaskId, Timestamp};
-use lote_types::spec::{ClusterHold, Hold, IfNever, JobDependency, StartChange, StartConditions, Until};
+use lote_types::spec::{
+    ClusterHold, Hold, IfNever, JobDependency, StartChange, StartConditions, Until,
+};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -50,20 +53,23 @@ impl fmt::Display for Obstacle {
                 "its job comes from a backup and may have run since; `lote job release` starts it",
             ),
             Obstacle::HeldByCluster(ClusterHold::PrologFailed(_)) => f.write_str(
-                "its job is held, as the prolog failed on two machines; `lote job release` tries again",
+                "its job is held, as the prolog failed on two machines; `lote job release` tries \
+                 again",
             ),
             Obstacle::NotBefore(at) => write!(f, "its job begins at {at}"),
             Obstacle::Awaits { job, task: Some(task), until: Until::Each } => {
                 write!(f, "it begins when task `{task}` of job `{job}` has succeeded")
             }
             Obstacle::Awaits { job, task, until } => {
-                let task = task.as_ref().map_or_else(String::new, |task| format!("task `{task}` of "));
+                let task =
+                    task.as_ref().map_or_else(String::new, |task| format!("task `{task}` of "));
                 let event = if *until == Until::Started { "started" } else { "ended" };
                 write!(f, "its job begins when {task}job `{job}` has {event}")
             }
             Obstacle::Never(outcome) => write!(
                 f,
-                "its dependency cannot be met ({outcome}); retry that job, or `lote job release` starts this one"
+                "its dependency cannot be met ({outcome}); retry that job, or `lote job release` \
+                 starts this one"
             ),
             Obstacle::Changing => f.write_str("the start conditions of its job are being changed"),
         }
@@ -85,7 +91,8 @@ pub(super) fn check_hold(hold: &Hold) -> Result<(), Refusal> {
     let invalid = |why: String| Refusal::new(RefusalCode::InvalidPropertyValue).because(why);
     if hold.except.len() > HELD_APART_MAX {
         return Err(invalid(format!(
-            "At most {HELD_APART_MAX} tasks can be held or released apart from their job; hold or release the whole job."
+            "At most {HELD_APART_MAX} tasks can be held or released apart from their job; hold or \
+             release the whole job."
         )));
     }
     let wrong = hold.except.iter().find_map(|task| TaskId::new(task.as_str()).err());
@@ -93,16 +100,23 @@ pub(super) fn check_hold(hold: &Hold) -> Result<(), Refusal> {
 }
 
 impl Cluster {
-    /// The conditions that keep a job from starting, also for a job created by an older release. A job that has ended has none.
+    /// The conditions that keep a job from starting, also for a job created by an older release. A
+    /// job that has ended has none.
     pub fn start_conditions<'a>(&self, job: &'a JobRecord) -> Cow<'a, StartConditions> {
         match job.spec.start.as_deref() {
             Some(start) if job.takes_tasks().is_ok() => Cow::Borrowed(start),
             _ if !job.is_disabled() => Cow::default(),
             _ => {
-                let after: Vec<JobDependency> = job.awaited.iter().map(JobDependency::from).collect();
+                let after: Vec<JobDependency> =
+                    job.awaited.iter().map(JobDependency::from).collect();
                 let not_before = self.jobs.get(&job.key).and_then(|job| job.wishes.enable_at);
                 let hold = Hold::of_job(after.is_empty() && not_before.is_none());
-                Cow::Owned(StartConditions { hold, not_before, after, ..StartConditions::default() })
+                Cow::Owned(StartConditions {
+                    hold,
+                    not_before,
+                    after,
+                    ..StartConditions::default()
+                })
             }
         }
     }
@@ -113,7 +127,9 @@ impl Cluster {
         let start = self.start_conditions(job);
         let others = start.unmet().filter_map(|dependency| self.job(dependency.found?));
         others
-            .filter(|other| self.current_run(other).state != JobState::Completed && seen.insert(other.key))
+            .filter(|other| {
+                self.current_run(other).state != JobState::Completed && seen.insert(other.key)
+            })
             .collect()
     }
 
@@ -133,7 +149,8 @@ impl Cluster {
             let job = self.job(dependency.found?)?.id.clone();
             Some(Obstacle::Awaits { job, task: dependency.task.clone(), until: dependency.until })
         });
-        let never = self.never_met(&start).map(|dependency| Obstacle::Never(self.outcome_of(dependency)));
+        let never =
+            self.never_met(&start).map(|dependency| Obstacle::Never(self.outcome_of(dependency)));
         let obstacle = never.or(awaits).or(start.not_before.map(Obstacle::NotBefore));
         WaitReason::Start(obstacle.unwrap_or(Obstacle::Changing))
     }
@@ -149,8 +166,10 @@ impl Cluster {
         match change {
             StartChange::Hold(tasks) | StartChange::Release(tasks) => {
                 self.check_tasks_exist(key, tasks)?;
-                // A user's release takes over the cluster's hold, so that releasing some tasks leaves the others held.
-                if matches!(change, StartChange::Release(_)) && start.cluster_hold.take().is_some() {
+                // A user's release takes over the cluster's hold, so that releasing some tasks
+                // leaves the others held.
+                if matches!(change, StartChange::Release(_)) && start.cluster_hold.take().is_some()
+                {
                     start.hold = Hold::of_job(true);
                 }
                 start.hold.set(tasks, matches!(change, StartChange::Hold(_)));
@@ -171,7 +190,8 @@ impl Cluster {
         let may_close_gates = matches!(change, StartChange::Hold(_) | StartChange::After { .. });
         self.adopt_start(step, key, start);
         self.regate_now(step, key);
-        // Disable the job until all its tasks have been rechecked, so that a newly blocked task cannot start first.
+        // Disable the job until all its tasks have been rechecked, so that a newly blocked task
+        // cannot start first.
         let is_active = self.job(key).is_some_and(|job| job.state == JobState::Active);
         if may_close_gates && is_active && self.cursors.contains_key(&CursorKey::Gates(key)) {
             self.begin_disable(step, key, DisableTasks::Wait);
@@ -186,7 +206,8 @@ impl Cluster {
     /// Refuses an id that no task of the job has, and that no array has reserved.
     pub(super) fn check_tasks_exist(&self, key: JobKey, tasks: &[TaskId]) -> Result<(), Refusal> {
         let Some(job) = self.jobs.get(&key) else { return Ok(()) };
-        let missing = tasks.iter().find(|task| !job.tasks.has(task) && !self.is_of_pending_array(key, task));
+        let missing =
+            tasks.iter().find(|task| !job.tasks.has(task) && !self.is_of_pending_array(key, task));
         missing.map_or(Ok(()), |task| {
             let why = format!("The job `{}` has no task `{task}`.", job.record.id);
             Err(Refusal::new(RefusalCode::TaskNotFound).because(why))
@@ -200,7 +221,12 @@ impl Cluster {
         self.set_start(step, key, Some(start));
     }
 
-    pub(super) fn set_start(&mut self, step: &mut Step, key: JobKey, start: Option<StartConditions>) {
+    pub(super) fn set_start(
+        &mut self,
+        step: &mut Step,
+        key: JobKey,
+        start: Option<StartConditions>,
+    ) {
         let Some(old) = self.job(key).map(|job| job.spec.start.as_deref()) else { return };
         if old == start.as_ref() {
             return;
@@ -218,7 +244,8 @@ impl Cluster {
         self.index_cluster_hold(key);
     }
 
-    /// Records Azure's `disable` as a hold, so that the job stays disabled when its other start conditions are met.
+    /// Records Azure's `disable` as a hold, so that the job stays disabled when its other start
+    /// conditions are met.
     pub(super) fn hold_disabled(&mut self, step: &mut Step, key: JobKey) {
         if let Some(start) = self.job(key).and_then(|job| job.spec.start.as_deref()) {
             let start = StartConditions { hold: Hold::of_job(true), ..start.clone() };
@@ -233,7 +260,8 @@ impl Cluster {
         }
     }
 
-    /// Triggers a check of the job's conditions because its begin time has come. Refused if that time has not come.
+    /// Triggers a check of the job's conditions because its begin time has come. Refused if that
+    /// time has not come.
     pub(in crate::state) fn begin_job(&mut self, step: &mut Step, key: JobKey) -> Reply {
         if self.job(key).and_then(JobRecord::begins_at).is_none_or(|at| at > step.now) {
             return Err(RefusalCode::Fenced.into());
@@ -242,7 +270,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Makes the next change that a job's start conditions require. Returns true if the job changed and must be checked again.
+    /// Makes the next change that a job's start conditions require. Returns true if the job changed
+    /// and must be checked again.
     pub(super) fn settle_start(&mut self, step: &mut Step, key: JobKey) -> bool {
         let Some(job) = self.job(key).filter(|job| job.takes_tasks().is_ok()) else { return false };
         let Some(start) = job.spec.start.as_deref() else { return false };
@@ -257,8 +286,10 @@ impl Cluster {
             self.set_start(step, key, Some(start));
             return true;
         }
-        // Do not skip the job until all its array tasks exist: they may still run if the awaited job is retried.
-        let may_skip = start.if_never != IfNever::Wait && !self.cursors.contains_key(&CursorKey::Array(key));
+        // Do not skip the job until all its array tasks exist: they may still run if the awaited
+        // job is retried.
+        let may_skip =
+            start.if_never != IfNever::Wait && !self.cursors.contains_key(&CursorKey::Array(key));
         if may_skip && let Some(dependency) = self.never_met(start) {
             let outcome = self.outcome_of(dependency);
             self.tell_after(step, key, &[outcome]);

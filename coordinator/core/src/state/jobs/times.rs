@@ -1,8 +1,9 @@
-//! How long tasks ran and waited (`jobs-and-tasks.md` §11). Each task change updates its job's totals, so that queries need not scan the
-//! tasks.
+//! How long tasks ran and waited (`jobs-and-tasks.md` §11). Each task change updates its job's
+//! totals, so that queries need not scan the tasks.
 //!
-//! For running tasks, the totals hold the count and the sum of the start times; the elapsed time follows by subtraction. A task's record
-//! lacks the time of its earlier attempts. That time has a separate row, which most tasks never need.
+//! For running tasks, the totals hold the count and the sum of the start times; the elapsed time
+//! follows by subtraction. A task's record lacks the time of its earlier attempts. That time has a
+//! separate row, which most tasks never need.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -27,12 +28,15 @@ pub struct Times {
 impl Times {
     /// The times of a task, without its earlier attempts.
     pub(in crate::state) fn of(task: &TaskRecord) -> Times {
-        let ran_to_its_end = task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
+        let ran_to_its_end =
+            task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
         let mut times = Times { retries: task.retry_count.into(), ..Times::default() };
         let Some(started) = task.started else { return times };
         times.waited_ms = started.since_ms(task.created);
         match (task.place, task.ended) {
-            (TaskPlace::Running { .. }, _) => (times.running, times.running_since) = (1, started.0.into()),
+            (TaskPlace::Running { .. }, _) => {
+                (times.running, times.running_since) = (1, started.0.into())
+            }
             (TaskPlace::Completed { .. }, Some(ended)) if ran_to_its_end => {
                 times.took_ms = ended.since_ms(started);
             }
@@ -59,7 +63,8 @@ impl Times {
 
     /// The total duration of all attempts, including running attempts.
     pub fn wall_ms(&self, now: Timestamp) -> u64 {
-        let running = (u128::from(now.0) * u128::from(self.running)).saturating_sub(self.running_since);
+        let running =
+            (u128::from(now.0) * u128::from(self.running)).saturating_sub(self.running_since);
         self.took_ms.saturating_add(u64::try_from(running).unwrap_or(u64::MAX))
     }
 }
@@ -70,7 +75,9 @@ impl Cluster {
         if took_ms == 0 {
             return;
         }
-        let Some((job, account)) = self.tasks.get(key).map(|task| (task.job, task.account)) else { return };
+        let Some((job, account)) = self.tasks.get(key).map(|task| (task.job, task.account)) else {
+            return;
+        };
         let Some(job) = self.jobs.get_mut(&job) else { return };
         let past = job.past_times.entry(key).or_default();
         *past = past.saturating_add(took_ms);
@@ -78,7 +85,8 @@ impl Cluster {
         job.times.took_ms = job.times.took_ms.saturating_add(took_ms);
     }
 
-    /// Undoes `note_past_time` for an abandoned attempt whose result arrived after all, so that its time is not counted twice.
+    /// Undoes `note_past_time` for an abandoned attempt whose result arrived after all, so that its
+    /// time is not counted twice.
     pub(in crate::state) fn take_back_past_time(&mut self, step: &mut Step, key: TaskKey) {
         let Some(task) = self.tasks.get(key) else { return };
         let ran = task.previous_state.is_some_and(|(state, _)| state == TaskState::Running);
@@ -86,7 +94,9 @@ impl Cluster {
         let took_ms = task.state_changed.since_ms(started);
         let account = task.account;
         let Some(job) = self.jobs.get_mut(&task.job) else { return };
-        let Some(past) = job.past_times.allocated().and_then(|times| times.get_mut(&key)) else { return };
+        let Some(past) = job.past_times.allocated().and_then(|times| times.get_mut(&key)) else {
+            return;
+        };
         let took_ms = took_ms.min(*past);
         *past -= took_ms;
         step.put(keys::past_time(account, key), past);

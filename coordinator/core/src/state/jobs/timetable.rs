@@ -1,5 +1,6 @@
-//! When a schedule makes jobs (`jobs-and-tasks.md` §10.3). Run times (slots) recur at a fixed interval from an anchor time. Each slot
-//! creates at most one job, within its start window. Missed slots are skipped.
+//! When a schedule makes jobs (`jobs-and-tasks.md` §10.3). Run times (slots) recur at a fixed
+//! interval from an anchor time. Each slot creates at most one job, within its start window. Missed
+//! slots are skipped.
 
 use lote_types::model::{Recurrence, Timestamp};
 
@@ -62,7 +63,9 @@ impl Timetable {
         let window = self.recurrence.start_window.and_then(|window| window.as_limit_ms());
         let closes = slot.zip(window).map(|(slot, window)| slot.plus_ms(window));
         let due = slot.filter(|slot| {
-            !self.is_served(*slot) && self.is_allowed(now) && closes.is_none_or(|closes| now < closes)
+            !self.is_served(*slot)
+                && self.is_allowed(now)
+                && closes.is_none_or(|closes| now < closes)
         });
         let next = next.filter(|next| self.is_allowed(*next));
         // A run that is due but cannot create its job yet is skipped when its start window ends.
@@ -110,13 +113,31 @@ mod tests {
     fn what_is_due_and_when_to_look_again() {
         let ten = minutes(10);
         for (row, table, now, due, next) in [
-            ("the first slot is the moment of creation", table(ten, None, None), 0, Some(0), Some(10)),
+            (
+                "the first slot is the moment of creation",
+                table(ten, None, None),
+                0,
+                Some(0),
+                Some(10),
+            ),
             ("R1: served, so the next", table(ten, None, Some(0)), 2, None, Some(10)),
             ("R2: inside the window", table(ten, minutes(5), Some(0)), 12, Some(10), Some(15)),
             ("R3: the window has closed", table(ten, minutes(1), Some(0)), 12, None, Some(20)),
             ("the window closes at its end", table(ten, minutes(1), Some(0)), 11, None, Some(20)),
-            ("R4: only the slot of now, no burst", table(ten, None, Some(0)), 35, Some(30), Some(40)),
-            ("a window longer than the interval", table(ten, minutes(60), Some(0)), 35, Some(30), Some(40)),
+            (
+                "R4: only the slot of now, no burst",
+                table(ten, None, Some(0)),
+                35,
+                Some(30),
+                Some(40),
+            ),
+            (
+                "a window longer than the interval",
+                table(ten, minutes(60), Some(0)),
+                35,
+                Some(30),
+                Some(40),
+            ),
             ("R5: one shot", table(None, None, None), 0, Some(0), None),
             ("R5: one shot, done", table(None, None, Some(0)), 5, None, None),
             ("one shot, late", table(None, None, None), 500, Some(0), None),
@@ -138,7 +159,11 @@ mod tests {
         assert_eq!(table.at(at(100)), Moment { due: Some(at(100)), next: Some(at(110)) });
         table.served = Some(at(100));
         assert_eq!(table.at(at(112)).due, Some(at(110)));
-        assert_eq!(table.at(at(112)).next, Some(at(115).plus_ms(1)), "the last moment is looked at");
+        assert_eq!(
+            table.at(at(112)).next,
+            Some(at(115).plus_ms(1)),
+            "the last moment is looked at"
+        );
         assert!(table.at(at(115).plus_ms(1)).is_over());
         table.served = Some(at(110));
         assert!(table.at(at(112)).is_over(), "no slot is left before the end");
@@ -149,7 +174,11 @@ mod tests {
     fn a_new_grid_does_not_repeat_a_slot() {
         let mut table = table(minutes(10), None, Some(20));
         table.recurrence.not_before = Some(at(5));
-        assert_eq!(table.at(at(22)), Moment { due: None, next: Some(at(25)) }, "the slot at 15 is before 20");
+        assert_eq!(
+            table.at(at(22)),
+            Moment { due: None, next: Some(at(25)) },
+            "the slot at 15 is before 20"
+        );
         assert_eq!(table.at(at(25)).due, Some(at(25)));
         // The schedule loses its recurrence. It has already created a job, so it creates no more.
         table.recurrence = Recurrence::default();
@@ -170,7 +199,10 @@ mod tests {
     fn numbers_at_the_end_of_time_do_no_harm() {
         for now in [0, 1, u64::MAX - 1, u64::MAX] {
             for created in [0, u64::MAX] {
-                let table = Timetable { created: Timestamp(created), ..table(minutes(10), minutes(1), None) };
+                let table = Timetable {
+                    created: Timestamp(created),
+                    ..table(minutes(10), minutes(1), None)
+                };
                 let seen = table.at(Timestamp(now));
                 assert!(seen.next.is_none_or(|next| next > Timestamp(now) || now == u64::MAX));
             }

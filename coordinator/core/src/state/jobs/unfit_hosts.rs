@@ -1,8 +1,9 @@
-//! Keeps a job away from the hosts on which its tasks cannot start, such as a host without the home directories. From cluster version 11
-//! on.
+//! Keeps a job away from the hosts on which its tasks cannot start, such as a host without the home
+//! directories. From cluster version 11 on.
 //!
-//! A task that cannot start moves to another host without using a retry. If no host can start the task, the task fails and the job may use
-//! all hosts again. If another host does start it, the first host is at fault, and `lote status` names that host.
+//! A task that cannot start moves to another host without using a retry. If no host can start the
+//! task, the task fails and the job may use all hosts again. If another host does start it, the
+//! first host is at fault, and `lote status` names that host.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
@@ -37,16 +38,19 @@ pub struct StartFailure {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct UnfitHosts {
     hosts: BTreeMap<HostKey, StartFailure>,
-    /// Whether a task failed to start on every host tried. Until a task succeeds, the job's other tasks fail without trying other hosts.
+    /// Whether a task failed to start on every host tried. Until a task succeeds, the job's other
+    /// tasks fail without trying other hosts.
     has_failed_everywhere: bool,
 }
 
-/// Returns the missing prerequisite that kept an attempt from starting, if another machine may have it.
+/// Returns the missing prerequisite that kept an attempt from starting, if another machine may have
+/// it.
 fn lack_of(outcome: &AttemptOutcome) -> Option<(SetupLack, &str)> {
     match outcome {
         AttemptOutcome::SetupFailed(failure) => Some((failure.lack, &failure.reason)),
         AttemptOutcome::NotStarted(failure) => {
-            let is_local = ["CommandProgramNotFound", "CommandLaunchFailed"].contains(&failure.code.as_str());
+            let is_local =
+                ["CommandProgramNotFound", "CommandLaunchFailed"].contains(&failure.code.as_str());
             is_local.then_some((SetupLack::Program, &failure.message))
         }
         _ => None,
@@ -63,11 +67,16 @@ impl Cluster {
     }
 
     /// Returns the start failure that keeps the job's tasks off this host, if any.
-    pub(in crate::state) fn start_failure(&self, job: JobKey, host: HostKey) -> Option<&StartFailure> {
+    pub(in crate::state) fn start_failure(
+        &self,
+        job: JobKey,
+        host: HostKey,
+    ) -> Option<&StartFailure> {
         self.unfit_hosts.get(&job)?.hosts.get(&host)
     }
 
-    /// Lists recent start failures that were the host's fault, because the task then started elsewhere. Each comes with its host and job.
+    /// Lists recent start failures that were the host's fault, because the task then started
+    /// elsewhere. Each comes with its host and job.
     pub fn proven_start_failures(
         &self,
         now: Timestamp,
@@ -82,15 +91,15 @@ impl Cluster {
                 TaskPlace::Completed { .. } => task.exit_code.is_some(),
                 _ => false,
             };
-            let proven = unfit
-                .hosts
-                .iter()
-                .filter(move |(_, failure)| is_recent && self.task(failure.task).is_some_and(has_started));
+            let proven = unfit.hosts.iter().filter(move |(_, failure)| {
+                is_recent && self.task(failure.task).is_some_and(has_started)
+            });
             proven.map(|(host, failure)| (*host, *job, failure))
         })
     }
 
-    /// Checks an ended attempt for a start failure. Returns the reason if the task should try another host.
+    /// Checks an ended attempt for a start failure. Returns the reason if the task should try
+    /// another host.
     pub(in crate::state) fn note_start_failure(
         &mut self,
         step: &mut Step,
@@ -103,7 +112,8 @@ impl Cluster {
             return None;
         }
         let task = self.tasks.get(key)?;
-        let job = self.jobs.get(&task.job).filter(|job| job.record.spec.faults.tries_other_hosts)?;
+        let job =
+            self.jobs.get(&task.job).filter(|job| job.record.spec.faults.tries_other_hosts)?;
         let job_key = task.job;
         let host = self.node(node)?.host;
         if !self.is_worth_another_host(job, task, host, lack) {
@@ -115,13 +125,16 @@ impl Cluster {
         }
         let reason = one_line(reason);
         let failure = StartFailure { task: key, at: step.now, lack, reason: reason.clone() };
-        self.change_unfit_hosts(step, job_key, |unfit| _ = unfit.hosts.entry(host).or_insert(failure));
+        self.change_unfit_hosts(step, job_key, |unfit| {
+            _ = unfit.hosts.entry(host).or_insert(failure)
+        });
         self.drain_if_unfit_for_all(step, host);
         Some(reason)
     }
 
-    /// Whether the further hosts of the job's multi-node tasks check that they have its folder. If too few hosts have it, the tasks run
-    /// without that check, as their steps may use other folders.
+    /// Whether the further hosts of the job's multi-node tasks check that they have its folder. If
+    /// too few hosts have it, the tasks run without that check, as their steps may use other
+    /// folders.
     pub fn needs_folder_on_each_host(&self, key: JobKey) -> bool {
         self.version() >= ClusterVersion::V12
             && self
@@ -130,7 +143,8 @@ impl Cluster {
             && !self.unfit_hosts.get(&key).is_some_and(|unfit| unfit.has_failed_everywhere)
     }
 
-    /// Like [`Cluster::note_start_failure`], for a subtask on `node` that ended before its task's command was launched.
+    /// Like [`Cluster::note_start_failure`], for a subtask on `node` that ended before its task's
+    /// command was launched.
     pub(in crate::state) fn note_subtask_start_failure(
         &mut self,
         step: &mut Step,
@@ -141,7 +155,8 @@ impl Cluster {
         let job = self.task(key)?.job;
         match (self.note_start_failure(step, key, node, outcome), outcome) {
             (None, AttemptOutcome::SetupFailed(failure))
-                if self.version() >= ClusterVersion::V12 && self.job(job)?.spec.faults.is_native() =>
+                if self.version() >= ClusterVersion::V12
+                    && self.job(job)?.spec.faults.is_native() =>
             {
                 self.change_unfit_hosts(step, job, |unfit| unfit.has_failed_everywhere = true);
                 Some(one_line(&failure.reason))
@@ -150,16 +165,26 @@ impl Cluster {
         }
     }
 
-    fn is_worth_another_host(&self, job: &Job, task: &TaskRecord, host: HostKey, lack: SetupLack) -> bool {
+    fn is_worth_another_host(
+        &self,
+        job: &Job,
+        task: &TaskRecord,
+        host: HostKey,
+        lack: SetupLack,
+    ) -> bool {
         let has_succeeded = job.record.counts.succeeded > 0;
         let unfit = self.unfit_hosts.get(&job.record.key);
         if !has_succeeded
-            && unfit.is_some_and(|unfit| unfit.has_failed_everywhere || unfit.hosts.len() >= TRIED_MAX)
+            && unfit
+                .is_some_and(|unfit| unfit.has_failed_everywhere || unfit.hosts.len() >= TRIED_MAX)
         {
             return false;
         }
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
-        let nodes = pool.and_then(|pool| self.pools.get(&pool.key)).into_iter().flat_map(|pool| &pool.nodes);
+        let nodes = pool
+            .and_then(|pool| self.pools.get(&pool.key))
+            .into_iter()
+            .flat_map(|pool| &pool.nodes);
         let ranks = self.ranks_of(job, task);
         let fits = |node: &&Node| {
             let claim = self.claimed_on(job, task.key, job.needs(task), node).unwrap_or_default();
@@ -170,15 +195,18 @@ impl Cluster {
                 && task.slots <= node.record.slots
                 && (ranks.is_some() || claim.fit_in(&self.supplies.has(node.record.host)))
         };
-        // A missing program is usually a typo, so report the error promptly instead of waiting for a node that is busy with other jobs.
+        // A missing program is usually a typo, so report the error promptly instead of waiting for
+        // a node that is busy with other jobs.
         let is_promising = |node: &Node| {
             lack != SetupLack::Program
                 || has_succeeded
                 || node.held.iter().any(|held| job.held.contains(held))
                 || node.held.is_empty()
         };
-        let others =
-            nodes.filter_map(|node| self.nodes.get(*node)).filter(fits).filter(|node| is_promising(node));
+        let others = nodes
+            .filter_map(|node| self.nodes.get(*node))
+            .filter(fits)
+            .filter(|node| is_promising(node));
         if let Some((ranks, demand)) = ranks.zip(job.request()) {
             let machines = others.map(|node| self.supplies.has(node.record.host));
             return ranks.machines_needed(&demand.resources, machines).is_some();
@@ -188,21 +216,24 @@ impl Cluster {
         others.take(needed).count() == needed
     }
 
-    /// Called when a task ends: checks whether to drain the hosts on which the task earlier failed to start.
+    /// Called when a task ends: checks whether to drain the hosts on which the task earlier failed
+    /// to start.
     pub(in crate::state) fn drain_unfit_hosts_of(&mut self, step: &mut Step, key: TaskKey) {
         if self.unfit_hosts.is_empty() {
             return;
         }
         let unfit = self.tasks.get(key).and_then(|task| self.unfit_hosts.get(&task.job));
-        let hosts =
-            unfit.into_iter().flat_map(|unfit| &unfit.hosts).filter(|(_, failure)| failure.task == key);
+        let hosts = unfit
+            .into_iter()
+            .flat_map(|unfit| &unfit.hosts)
+            .filter(|(_, failure)| failure.task == key);
         for host in hosts.map(|(host, _)| *host).collect::<Vec<_>>() {
             self.drain_if_unfit_for_all(step, host);
         }
     }
 
-    /// Drains a host on which several users' tasks cannot enter folders that were accessible before. Does nothing if more than half of a
-    /// pool's hosts would then be drained.
+    /// Drains a host on which several users' tasks cannot enter folders that were accessible
+    /// before. Does nothing if more than half of a pool's hosts would then be drained.
     fn drain_if_unfit_for_all(&mut self, step: &mut Step, host: HostKey) {
         let failures = self.proven_start_failures(step.now).filter(|(at, _, failure)| {
             *at == host
@@ -211,12 +242,15 @@ impl Cluster {
         });
         let people = failures.map(|(_, job, _)| self.owner(job)).collect::<BTreeSet<_>>().len();
         let keeps_half = |pool| {
-            let hosts: BTreeSet<HostKey> = self.nodes_of(pool, None).map(|node| node.host).collect();
+            let hosts: BTreeSet<HostKey> =
+                self.nodes_of(pool, None).map(|node| node.host).collect();
             let drained = hosts.iter().filter(|other| **other == host || self.is_draining(**other));
             drained.count() * 2 <= hosts.len()
         };
         if people > 1 && self.nodes_on_host(host).all(|node| keeps_half(node.pool)) {
-            let reason = format!("the tasks of {people} people cannot enter folders that worked here before");
+            let reason = format!(
+                "the tasks of {people} people cannot enter folders that worked here before"
+            );
             // Ignore the result: the call fails only if the host is already drained or removed.
             let _ = self.drain_failed_host(step, host, &reason);
         }

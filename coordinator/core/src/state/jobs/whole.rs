@@ -1,4 +1,5 @@
-//! Creates jobs atomically in one command, together with their job dependencies, resource request and initial tasks.
+//! Creates jobs atomically in one command, together with their job dependencies, resource request
+//! and initial tasks.
 
 use super::JobRecord;
 use super::following::{for_record, on_ends};
@@ -13,11 +14,13 @@ use crate::state::version::ClusterVersion;
 use lote_types::model::{AwaitedJob, DisableTasks, JobId, JobKey, TaskKey};
 use lote_types::spec::{IfNever, JobSpec, StartConditions};
 
-/// Maximum jobs per command. With 100 tasks each, they stay within the limit on records changed per command.
+/// Maximum jobs per command. With 100 tasks each, they stay within the limit on records changed per
+/// command.
 const JOBS_PER_COMMAND_MAX: usize = 10;
 
 impl Cluster {
-    /// Creates the jobs. Checks all of them before creating the first, so that a refusal leaves nothing behind.
+    /// Creates the jobs. Checks all of them before creating the first, so that a refusal leaves
+    /// nothing behind.
     pub(in crate::state) fn make_jobs(&mut self, step: &mut Step, jobs: &[WholeJob]) -> Reply {
         let checked = self.check_jobs(step, jobs)?;
         for (job, (spec, awaited)) in jobs.iter().zip(checked) {
@@ -38,7 +41,8 @@ impl Cluster {
         jobs: &[WholeJob],
     ) -> Result<Vec<(JobSpec, Vec<AwaitedJob>)>, Refusal> {
         if jobs.is_empty() || jobs.len() > JOBS_PER_COMMAND_MAX {
-            let why = format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
+            let why =
+                format!("{} jobs at once; 1 to {JOBS_PER_COMMAND_MAX} can be made", jobs.len());
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         let mut checked = Vec::new();
@@ -65,7 +69,8 @@ impl Cluster {
         Ok(checked)
     }
 
-    /// Checks one job; returns the spec to store and the jobs to wait for. `new` lists the jobs that this command creates before it.
+    /// Checks one job; returns the spec to store and the jobs to wait for. `new` lists the jobs
+    /// that this command creates before it.
     fn check_whole_job(
         &mut self,
         step: &Step,
@@ -81,8 +86,11 @@ impl Cluster {
         if !job.after.is_empty() {
             let mut start = spec.start.take().map(|start| *start).unwrap_or_default();
             start.after.extend(on_ends(&job.after));
-            let start =
-                self.admit_start(step, StartConditions { if_never: IfNever::Refuse, ..start }, new)?;
+            let start = self.admit_start(
+                step,
+                StartConditions { if_never: IfNever::Refuse, ..start },
+                new,
+            )?;
             if self.version() >= ClusterVersion::V11 {
                 spec.start = start.for_spec();
             } else {
@@ -104,12 +112,14 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         let (key, _) = self.insert_job(step, step.account, spec, None);
         if self.jobs.get(&key).is_none_or(|job| job.record.takes_tasks().is_err()) {
-            // Stop here: the job has already ended with an error, because its auto pool could not be created.
+            // Stop here: the job has already ended with an error, because its auto pool could not
+            // be created.
             return Ok(());
         }
         if !awaited.is_empty() {
             self.set_awaited(step, key, awaited);
-            // The job has no tasks yet, so disabling it must not count against the command's limit on changed records.
+            // The job has no tasks yet, so disabling it must not count against the command's limit
+            // on changed records.
             let budget = step.budget;
             self.begin_disable(step, key, DisableTasks::Requeue);
             step.budget = budget;
@@ -120,7 +130,8 @@ impl Cluster {
                 for task in tasks {
                     self.insert_task(step, key, task)?;
                 }
-                // The row is written even if it stays the same, because the hash of a version 10 log covers that write.
+                // The row is written even if it stays the same, because the hash of a version 10
+                // log covers that write.
                 if !tasks.is_empty() {
                     self.change_job(step, key, |record| {
                         record.empty_grace_until.take_if(|_| !record.spec.is_partial);
@@ -131,7 +142,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Validates the initial tasks of a new job. `job` is a temporary copy that is not part of the state.
+    /// Validates the initial tasks of a new job. `job` is a temporary copy that is not part of the
+    /// state.
     fn check_first_tasks(&self, mut job: Job, tasks: &FirstTasks) -> Result<(), Refusal> {
         if let Some(manager) = &job.record.spec.manager {
             job.tasks.insert(&manager.spec.id, TaskKey::default());
@@ -161,7 +173,8 @@ mod tests {
     use lote_types::model::*;
 
     fn whole(id: &str, tasks: FirstTasks) -> WholeJob {
-        let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec(id, "p") };
+        let spec =
+            JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec(id, "p") };
         WholeJob { spec, after: Vec::new(), tasks }
     }
 
@@ -190,8 +203,10 @@ mod tests {
         w.machine("p-host-0", Resources { cores: 4, memory_mib: 4_000, gpus: 0 });
         w.job("first", "p");
         w.task("first", "t");
-        let request =
-            Demand { resources: Resources { cores: 3, ..Resources::default() }, ..Demand::default() };
+        let request = Demand {
+            resources: Resources { cores: 3, ..Resources::default() },
+            ..Demand::default()
+        };
         let after = vec![(job_id("first"), JobEnd::Succeeded)];
         let job = asking(WholeJob { after, ..whole("j", array(2_500)) }, request.clone());
         make(&mut w, job).unwrap();
@@ -232,7 +247,10 @@ mod tests {
         let twice = vec![after("d", "a"), after("D", "a")];
         w.ok(Action::JobsMake { jobs });
         assert_eq!(code(w.act(Action::JobsMake { jobs: twice })), RefusalCode::JobExists);
-        assert_eq!(code(w.act(Action::JobsMake { jobs: Vec::new() })), RefusalCode::InvalidPropertyValue);
+        assert_eq!(
+            code(w.act(Action::JobsMake { jobs: Vec::new() })),
+            RefusalCode::InvalidPropertyValue
+        );
         for id in ["a", "b", "c"] {
             assert_eq!(w.job_record(id).state, JobState::Active, "{id}");
             let task = w.cluster.task_by_id(w.job_record(id).key, &task_id("t")).unwrap().key;
@@ -258,11 +276,15 @@ mod tests {
             depends_on: DependsOn { ids: vec![task_id("a")], ..DependsOn::default() },
             ..TaskTies::default()
         };
-        let dependent = FirstTasks::Few(vec![crate::state::command::TaskAdd { ties: tied, ..task_add("b") }]);
+        let dependent =
+            FirstTasks::Few(vec![crate::state::command::TaskAdd { ties: tied, ..task_add("b") }]);
         let ids: Vec<String> = (0..101).map(|n| n.to_string()).collect();
         let many = few(&ids.iter().map(String::as_str).collect::<Vec<_>>());
         for (job, expected) in [
-            (WholeJob { after: vec![(job_id("nobody"), JobEnd::Any)], ..job() }, RefusalCode::JobNotFound),
+            (
+                WholeJob { after: vec![(job_id("nobody"), JobEnd::Any)], ..job() },
+                RefusalCode::JobNotFound,
+            ),
             (
                 WholeJob { after: vec![(job_id("gone"), JobEnd::Failed)], ..job() },
                 RefusalCode::JobDependencyFailed,

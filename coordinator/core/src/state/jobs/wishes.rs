@@ -1,4 +1,5 @@
-//! Two optional job settings: the time at which a disabled job is enabled, and the hosts it may use. The spec stores both as JSON text.
+//! Two optional job settings: the time at which a disabled job is enabled, and the hosts it may
+//! use. The spec stores both as JSON text.
 
 use super::deadlines;
 use crate::state::cluster::Cluster;
@@ -13,7 +14,8 @@ use serde_json::Value;
 const HOSTS: &str = "hosts";
 const ENABLE_AT: &str = "enableAt";
 
-/// A job's allowed hosts and automatic start time. Parsed from the spec once, because the dispatcher needs them for each task.
+/// A job's allowed hosts and automatic start time. Parsed from the spec once, because the
+/// dispatcher needs them for each task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::state) struct JobHostsAndStart {
     hosts: Option<Box<HostChoice>>,
@@ -24,7 +26,10 @@ pub(in crate::state) struct JobHostsAndStart {
 impl JobHostsAndStart {
     pub fn of(spec: &JobSpec) -> JobHostsAndStart {
         let at = spec.others.get::<String>(ENABLE_AT);
-        JobHostsAndStart { hosts: spec.others.get(HOSTS), enable_at: at.and_then(|at| Timestamp::parse(&at)) }
+        JobHostsAndStart {
+            hosts: spec.others.get(HOSTS),
+            enable_at: at.and_then(|at| Timestamp::parse(&at)),
+        }
     }
 
     pub fn chooses_hosts(&self) -> bool {
@@ -50,15 +55,18 @@ impl Cluster {
     /// Whether the node's worker supports the features that the job's tasks need.
     pub(in crate::state) fn has_worker_for(&self, job: &Job, node: &Node) -> bool {
         let needed = job.record.spec.worker_protocol;
-        let mounts =
-            || self.host(node.record.host).is_some_and(|host| host.capacity.mount_obstacle().is_none());
+        let mounts = || {
+            self.host(node.record.host).is_some_and(|host| host.capacity.mount_obstacle().is_none())
+        };
         (needed == 0 || self.host_speaks(node.record.host, needed))
             && (job.record.spec.snapshot.is_none() || mounts())
     }
 
     /// Whether the node's host has the names and labels that the job asks for.
     pub(in crate::state) fn is_chosen(&self, job: &Job, node: &Node) -> bool {
-        let Some(choice) = job.wishes.hosts.as_ref().filter(|_| self.version() >= ClusterVersion::V10) else {
+        let Some(choice) =
+            job.wishes.hosts.as_ref().filter(|_| self.version() >= ClusterVersion::V10)
+        else {
             return true;
         };
         let host = self.hosts.get(&node.record.host).map(|host| &host.record);
@@ -82,7 +90,8 @@ impl Cluster {
         step.dispatch.extend(self.pool_by_id(account, &pool).map(|pool| pool.key));
     }
 
-    /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled later.
+    /// Clears the start time of a job that was enabled, so that it stays disabled if it is disabled
+    /// later.
     pub(super) fn forget_start(&mut self, step: &mut Step, key: JobKey) {
         let is_known = self.version() >= ClusterVersion::V10;
         let job = self.jobs.get_mut(&key).filter(|job| is_known && job.wishes.enable_at.is_some());
@@ -109,7 +118,8 @@ mod tests {
     }
 
     fn patch(w: &mut World, others: &str) {
-        let patch = Box::new(JobPatch { others: Some(Others::from(others)), ..JobPatch::default() });
+        let patch =
+            Box::new(JobPatch { others: Some(Others::from(others)), ..JobPatch::default() });
         w.ok(Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch });
     }
 
@@ -128,7 +138,9 @@ mod tests {
         let task = w.task("j", "a");
         assert!(w.assign(nodes[0], &[task]).is_empty());
         patch(&mut w, r#"{"hosts":{"labels":["fast"]}}"#);
-        assert!(w.cluster.explain_task(task).unwrap().to_string().contains("names hosts or labels"));
+        assert!(
+            w.cluster.explain_task(task).unwrap().to_string().contains("names hosts or labels")
+        );
         patch(&mut w, &format!(r#"{{"hosts":{{"except":["{first}"]}}}}"#));
         assert!(w.assign(nodes[0], &[task]).is_empty());
         assert_eq!(w.assign(nodes[1], &[task]).len(), 1);
@@ -156,8 +168,9 @@ mod tests {
         let at = w.now.plus_ms(60_000);
         job(&mut w, &format!(r#"{{"enableAt":"{at}"}}"#));
         let begins = |w: &World| w.cluster.start_conditions(w.job_record("j")).not_before;
-        let due =
-            |w: &World| due::commands(w.now, &w.cluster).into_iter().map(|(_, act)| act).collect::<Vec<_>>();
+        let due = |w: &World| {
+            due::commands(w.now, &w.cluster).into_iter().map(|(_, act)| act).collect::<Vec<_>>()
+        };
         assert_eq!((due(&w), begins(&w)), (vec![], None), "it is not held");
         w.disable("j", DisableTasks::Requeue).unwrap();
         w.obey();

@@ -1,6 +1,7 @@
 //! The tables of the store. Their numbers are part of every key, and never change.
 
-/// The kind of data in a row. Most tables are loaded into memory at start ("hot"); the others are read on demand ("cold").
+/// The kind of data in a row. Most tables are loaded into memory at start ("hot"); the others are
+/// read on demand ("cold").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Table {
@@ -93,7 +94,8 @@ pub enum Table {
     UnfitHosts = 64,
     /// The length of host leases, if an operator has set it.
     Lease = 65,
-    /// The latest forward jump of the cluster's clock, and how far an operator has set the clock back.
+    /// The latest forward jump of the cluster's clock, and how far an operator has set the clock
+    /// back.
     Clock = 66,
     /// The people who have signed in or were removed.
     Person = 67,
@@ -117,7 +119,8 @@ pub enum Table {
     /// The host of a removed node.
     DepartedHost = 93,
     LastBackup = 94,
-    // This table and the next six hold rows in the format of older releases. They are written only below cluster version 10 (`versions`).
+    // This table and the next six hold rows in the format of older releases. They are written only
+    // below cluster version 10 (`versions`).
     PoolCold = 4,
     JobCold = 7,
     ScheduleCold = 19,
@@ -125,7 +128,8 @@ pub enum Table {
     ScheduleExtras = 22,
     TaskExtras = 23,
     PoolExtras = 26,
-    /// The last applied log position and the running hash of all writes. The replication layer writes this table itself.
+    /// The last applied log position and the running hash of all writes. The replication layer
+    /// writes this table itself.
     Applied = 255,
 }
 

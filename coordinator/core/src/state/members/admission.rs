@@ -24,7 +24,8 @@ pub struct Admission {
     pub addresses: Vec<String>,
     /// A coordinator's service endpoints; `None` keeps the stored endpoints.
     pub endpoints: Option<Endpoints>,
-    /// A hash that identifies the machine. If it is empty, the machine is unknown and any machine matches.
+    /// A hash that identifies the machine. If it is empty, the machine is unknown and any machine
+    /// matches.
     pub machine: String,
     /// The coordinator that this peer replaces: peer id, member number, or name.
     pub replaces: Option<String>,

@@ -1,14 +1,16 @@
 //! Removes a worker from the cluster without ever running one of its tasks twice at the same time.
 //!
-//! A *draining* host gets no new nodes and gives up its current nodes. Their tasks are ended and requeued, as for any node removed with
-//! `requeue` (`pools-and-nodes.md` §6.3), and the pools refill on other hosts. By wiping a node, the host confirms that nothing runs there.
-//! After the last node the state machine itself removes the member, so no caller has to stay alive until then. A host that does not answer
-//! loses its nodes when its lease expires, like any lost host.
+//! A *draining* host gets no new nodes and gives up its current nodes. Their tasks are ended and
+//! requeued, as for any node removed with `requeue` (`pools-and-nodes.md` §6.3), and the pools
+//! refill on other hosts. By wiping a node, the host confirms that nothing runs there. After the
+//! last node the state machine itself removes the member, so no caller has to stay alive until
+//! then. A host that does not answer loses its nodes when its lease expires, like any lost host.
 //!
-//! A *forced* removal disconnects the member at once. Its tasks still wait for the lease to expire, as they may be running until then.
+//! A *forced* removal disconnects the member at once. Its tasks still wait for the lease to expire,
+//! as they may be running until then.
 //!
-//! A host in *maintenance* gets no new nodes either, but stays a member and keeps its nodes: they are offline once their tasks have ended,
-//! and take tasks again afterwards.
+//! A host in *maintenance* gets no new nodes either, but stays a member and keeps its nodes: they
+//! are offline once their tasks have ended, and take tasks again afterwards.
 
 use super::refuse;
 use crate::state::cluster::{Cluster, Event};
@@ -48,20 +50,29 @@ impl Cluster {
 
     /// Looks up a worker by peer id.
     pub(super) fn worker(&self, peer: &str) -> Result<&MemberRecord, Refusal> {
-        let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
+        let unknown =
+            || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
         if member.role != MemberRole::Worker {
-            let detail =
-                format!("`{}` is a coordinator; it carries no nodes that could be drained", member.name);
+            let detail = format!(
+                "`{}` is a coordinator; it carries no nodes that could be drained",
+                member.name
+            );
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
         Ok(member)
     }
 
     /// Begins or ends maintenance. The host's nodes stay, with the files of their tasks.
-    pub(in crate::state) fn maintain_host(&mut self, step: &mut Step, peer: &str, begins: bool) -> Reply {
+    pub(in crate::state) fn maintain_host(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        begins: bool,
+    ) -> Reply {
         let name = self.worker(peer)?.name.clone();
-        let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
+        let host =
+            self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?.nodes.clone())));
         let never = || refuse(Code::MemberNotFound, format!("`{name}` has not joined yet"));
         let (key, nodes) = host.ok_or_else(never)?;
         if !begins {
@@ -114,7 +125,12 @@ impl Cluster {
         }
     }
 
-    pub(in crate::state) fn drain_host(&mut self, step: &mut Step, peer: &str, forced: bool) -> Reply {
+    pub(in crate::state) fn drain_host(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        forced: bool,
+    ) -> Reply {
         self.worker(peer)?;
         let host = self.peers.get(peer).and_then(|key| Some((*key, self.hosts.get(key)?)));
         let nodes: Vec<_> = host.iter().flat_map(|(_, host)| host.nodes.iter().copied()).collect();
@@ -127,9 +143,11 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Called after a host's node was removed. Removes a draining host from the cluster once its last node is gone.
+    /// Called after a host's node was removed. Removes a draining host from the cluster once its
+    /// last node is gone.
     pub(in crate::state) fn after_node(&mut self, step: &mut Step, host: HostKey) {
-        let Some(draining) = self.membership.draining.get(&host).copied().filter(|it| it.aim != Aim::Stays)
+        let Some(draining) =
+            self.membership.draining.get(&host).copied().filter(|it| it.aim != Aim::Stays)
         else {
             return;
         };

@@ -1,4 +1,5 @@
-//! What has happened to each worker, for `lote host show`. No rule depends on it. Since cluster version 12.
+//! What has happened to each worker, for `lote host show`. No rule depends on it. Since cluster
+//! version 12.
 
 use super::planned_drain::PlannedDrain;
 use crate::state::cluster::Cluster;
@@ -46,17 +47,23 @@ impl fmt::Display for HostEvent {
             HostEvent::Joined => f.write_str("joined the cluster"),
             HostEvent::Lost => f.write_str("lost: the worker stopped answering"),
             HostEvent::Returned => f.write_str("answers again"),
-            HostEvent::StartedAfresh => f.write_str("the worker started again, without its earlier tasks"),
+            HostEvent::StartedAfresh => {
+                f.write_str("the worker started again, without its earlier tasks")
+            }
             HostEvent::Removed => f.write_str("removed from the cluster"),
             HostEvent::Software(software) => write!(f, "runs lote {software}"),
             HostEvent::Offers(resources) => write!(f, "offers {resources}"),
             HostEvent::Trusted(true) => f.write_str("trusted: its users may log in"),
             HostEvent::Trusted(false) => f.write_str("no longer trusted"),
             HostEvent::Drain(drain) if drain.has_begun => write!(f, "drain: {}", drain.reason),
-            HostEvent::Drain(drain) => write!(f, "drain planned for {}: {}", drain.at, drain.reason),
+            HostEvent::Drain(drain) => {
+                write!(f, "drain planned for {}: {}", drain.at, drain.reason)
+            }
             HostEvent::Resumed => f.write_str("resumed"),
             HostEvent::RebootIssued => f.write_str("idle, and told to reboot"),
-            HostEvent::Rebooted { kernel, was_requested: true } => write!(f, "rebooted into Linux {kernel}"),
+            HostEvent::Rebooted { kernel, was_requested: true } => {
+                write!(f, "rebooted into Linux {kernel}")
+            }
             HostEvent::Rebooted { kernel, was_requested: false } => {
                 write!(f, "rebooted into Linux {kernel}, not by Lote")
             }
@@ -70,7 +77,12 @@ impl Cluster {
         self.host_histories.get(&host).into_iter().flatten()
     }
 
-    pub(in crate::state) fn note_host_event(&mut self, step: &mut Step, host: HostKey, event: HostEvent) {
+    pub(in crate::state) fn note_host_event(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        event: HostEvent,
+    ) {
         if step.version < ClusterVersion::V12 {
             return;
         }
@@ -83,7 +95,8 @@ impl Cluster {
         step.put(keys::host_history(host), history);
     }
 
-    /// Notes how a connecting host differs from its stored record. A mere reconnection, as after a change of leader, is no event.
+    /// Notes how a connecting host differs from its stored record. A mere reconnection, as after a
+    /// change of leader, is no event.
     pub(in crate::state) fn note_arrival(&mut self, step: &mut Step, new: &HostRecord) {
         let known = self.host(new.key);
         let arrival = match known {

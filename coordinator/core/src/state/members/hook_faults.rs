@@ -1,6 +1,8 @@
-//! Drains that can end by themselves: those for a failed health check or prolog. Since cluster version 12.
+//! Drains that can end by themselves: those for a failed health check or prolog. Since cluster
+//! version 12.
 //!
-//! A failed prolog may be the fault of the machine or of the job's owner, who is over a quota, say. What happens next tells which:
+//! A failed prolog may be the fault of the machine or of the job's owner, who is over a quota, say.
+//! What happens next tells which:
 //!
 //! | the host is | then | and so |
 //! | --- | --- | --- |
@@ -10,15 +12,17 @@
 //! | on trial | a prolog passes | the trial of that user's hosts ends |
 //! | on trial | another user's prolog fails | the hosts get lasting drains, and the held jobs are released |
 //!
-//! Failures count by user, as several jobs of one user would otherwise drain one host each. Only an operator ends a *lasting* drain, and a
-//! host with one has no record here.
+//! Failures count by user, as several jobs of one user would otherwise drain one host each. Only an
+//! operator ends a *lasting* drain, and a host with one has no record here.
 
 use super::planned_drain::PlannedDrain;
 use crate::state::cluster::Cluster;
 use crate::state::keys;
 use crate::state::reply::{Outcome, RefusalCode, Reply};
 use crate::state::step::Step;
-use lote_types::model::{DeallocationOption, HookReport, HostKey, JobKey, NodeKey, SchedulingState, TaskKey};
+use lote_types::model::{
+    DeallocationOption, HookReport, HostKey, JobKey, NodeKey, SchedulingState, TaskKey,
+};
 use lote_types::spec::ClusterHold;
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +57,8 @@ impl HookFaults {
 impl Cluster {
     /// Whether the host takes no tasks until an operator acts.
     pub fn has_lasting_drain(&self, host: HostKey) -> bool {
-        self.is_draining(host) && self.hook_faults.get(&host).and_then(HookFaults::drain_reason).is_none()
+        self.is_draining(host)
+            && self.hook_faults.get(&host).and_then(HookFaults::drain_reason).is_none()
     }
 
     /// The failed prolog for which the host is under suspicion or on trial.
@@ -67,7 +72,8 @@ impl Cluster {
 
     /// Whether a hook's report would change anything.
     pub fn is_news(&self, host: HostKey, report: &HookReport) -> bool {
-        let is_unhealthy = self.hook_faults.get(&host).is_some_and(|faults| faults.health.is_some());
+        let is_unhealthy =
+            self.hook_faults.get(&host).is_some_and(|faults| faults.health.is_some());
         match report {
             _ if self.host(host).is_none() || self.has_lasting_drain(host) => false,
             HookReport::Healthy => is_unhealthy,
@@ -94,8 +100,13 @@ impl Cluster {
             HookReport::PrologFailed { task, reason } => {
                 let job = self.task(*task).ok_or(RefusalCode::Fenced)?.job;
                 let owner = self.owner(job).map(str::to_owned);
-                let failure =
-                    PrologFailure { job, task: *task, owner, reason: reason.clone(), is_on_trial: false };
+                let failure = PrologFailure {
+                    job,
+                    task: *task,
+                    owner,
+                    reason: reason.clone(),
+                    is_on_trial: false,
+                };
                 self.judge_prolog(step, host, failure);
             }
         }
@@ -103,9 +114,11 @@ impl Cluster {
     }
 
     fn judge_prolog(&mut self, step: &mut Step, host: HostKey, mut failure: PrologFailure) {
-        if let Some(earlier) = self.prolog_failure(host).filter(|earlier| earlier.owner != failure.owner) {
-            let broken =
-                self.hosts_where(|other| other.owner == earlier.owner || other.owner == failure.owner);
+        if let Some(earlier) =
+            self.prolog_failure(host).filter(|earlier| earlier.owner != failure.owner)
+        {
+            let broken = self
+                .hosts_where(|other| other.owner == earlier.owner || other.owner == failure.owner);
             return self.blame_hosts(step, &broken);
         }
 
@@ -114,7 +127,11 @@ impl Cluster {
         // The tasks of an array may still fail after their job was held.
         failure.is_on_trial = hold.is_some() || earlier_hosts.iter().any(|other| *other != host);
         if failure.is_on_trial {
-            self.set_cluster_hold(step, failure.job, hold.or(Some(ClusterHold::PrologFailed(host))));
+            self.set_cluster_hold(
+                step,
+                failure.job,
+                hold.or(Some(ClusterHold::PrologFailed(host))),
+            );
             for other in earlier_hosts.into_iter().filter(|other| *other != host) {
                 self.change_hook_faults(step, other, |faults| {
                     faults.prolog.iter_mut().for_each(|earlier| earlier.is_on_trial = true);
@@ -124,8 +141,14 @@ impl Cluster {
         self.change_hook_faults(step, host, |faults| faults.prolog = Some(failure));
     }
 
-    /// Called when a task or subtask starts, which its worker reports only after the prolog has passed.
-    pub(in crate::state) fn note_passed_prolog(&mut self, step: &mut Step, node: NodeKey, task: TaskKey) {
+    /// Called when a task or subtask starts, which its worker reports only after the prolog has
+    /// passed.
+    pub(in crate::state) fn note_passed_prolog(
+        &mut self,
+        step: &mut Step,
+        node: NodeKey,
+        task: TaskKey,
+    ) {
         if self.hook_faults.is_empty() {
             return;
         }
@@ -142,8 +165,10 @@ impl Cluster {
     }
 
     fn hosts_where(&self, is_meant: impl Fn(&PrologFailure) -> bool) -> Vec<HostKey> {
-        let meant =
-            self.hook_faults.iter().filter(|(_, faults)| faults.prolog.as_ref().is_some_and(&is_meant));
+        let meant = self
+            .hook_faults
+            .iter()
+            .filter(|(_, faults)| faults.prolog.as_ref().is_some_and(&is_meant));
         meant.map(|(host, _)| *host).collect()
     }
 
@@ -160,7 +185,12 @@ impl Cluster {
     }
 
     /// Changes a host's faults, and begins or ends its drain to match.
-    fn change_hook_faults(&mut self, step: &mut Step, host: HostKey, change: impl FnOnce(&mut HookFaults)) {
+    fn change_hook_faults(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        change: impl FnOnce(&mut HookFaults),
+    ) {
         let mut faults = self.hook_faults.get(&host).cloned().unwrap_or_default();
         let reason_before = faults.drain_reason().cloned();
         change(&mut faults);
@@ -169,8 +199,9 @@ impl Cluster {
             reason if reason == reason_before => {}
             Some(reason) => {
                 if reason_before.is_none() {
-                    let disabled =
-                        self.nodes_on_host(host).filter(|node| node.scheduling == SchedulingState::Disabled);
+                    let disabled = self
+                        .nodes_on_host(host)
+                        .filter(|node| node.scheduling == SchedulingState::Disabled);
                     faults.disabled_nodes = disabled.map(|node| node.key).collect();
                     faults.displaced_plan = self.planned_drain(host).cloned();
                 }
@@ -195,14 +226,23 @@ impl Cluster {
         }
     }
 
-    pub(super) fn replace_drain(&mut self, step: &mut Step, host: HostKey, drain: Option<PlannedDrain>) {
+    pub(super) fn replace_drain(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        drain: Option<PlannedDrain>,
+    ) {
         let Some(peer) = self.host(host).map(|host| host.peer.clone()) else { return };
-        if self.maintain_host(step, &peer, drain.as_ref().is_some_and(|drain| drain.has_begun)).is_ok() {
+        if self
+            .maintain_host(step, &peer, drain.as_ref().is_some_and(|drain| drain.has_begun))
+            .is_ok()
+        {
             self.set_drain(step, host, drain);
         }
     }
 
-    /// Leaves the host as it is, drained or not: an operator or a lasting fault has decided about it.
+    /// Leaves the host as it is, drained or not: an operator or a lasting fault has decided about
+    /// it.
     pub(in crate::state) fn forget_hook_faults(&mut self, step: &mut Step, host: HostKey) {
         if self.hook_faults.remove(&host).is_some() {
             step.delete(keys::hook_faults(host));

@@ -1,7 +1,8 @@
 //! The length of the hosts' lease, once an operator has changed it (`lote host lease`).
 //!
-//! A disconnected worker may still hold a lease of the old length. So every new leader assumes the longest earlier length, until one
-//! coordinator has been the leader for that long without interruption.
+//! A disconnected worker may still hold a lease of the old length. So every new leader assumes the
+//! longest earlier length, until one coordinator has been the leader for that long without
+//! interruption.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -16,7 +17,8 @@ pub const LEASE_MS: RangeInclusive<u64> = 2_000..=3_600_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) struct LeaseSetting {
     lease_ms: u64,
-    /// The longest earlier lease length; `None` once all leases from before the change have expired.
+    /// The longest earlier lease length; `None` once all leases from before the change have
+    /// expired.
     earlier_ms: Option<u64>,
     revision: u32,
 }
@@ -33,7 +35,8 @@ pub struct LeaseTerms {
 }
 
 impl Cluster {
-    /// Returns the lease lengths in force. `configured_ms` is the length from the coordinator's own settings.
+    /// Returns the lease lengths in force. `configured_ms` is the length from the coordinator's own
+    /// settings.
     pub fn lease_terms(&self, configured_ms: u64) -> LeaseTerms {
         let Some(LeaseSetting { lease_ms, earlier_ms, revision }) = self.lease else {
             return LeaseTerms { lease_ms: configured_ms, longest_ms: configured_ms, revision: 0 };
@@ -44,16 +47,21 @@ impl Cluster {
 
     pub(in crate::state) fn set_lease(&mut self, step: &mut Step, lease_ms: u64) -> Reply {
         if !LEASE_MS.contains(&lease_ms) {
-            let why = format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
+            let why =
+                format!("A lease of {} s is not possible; choose 2 s to 1 h.", lease_ms / 1_000);
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         let before = self.lease_terms(0);
         let revision = before.revision.wrapping_add(1);
-        self.store_lease(step, LeaseSetting { lease_ms, earlier_ms: Some(before.longest_ms), revision })
+        self.store_lease(
+            step,
+            LeaseSetting { lease_ms, earlier_ms: Some(before.longest_ms), revision },
+        )
     }
 
     pub(in crate::state) fn settle_lease(&mut self, step: &mut Step, revision: u32) -> Reply {
-        let setting = self.lease.filter(|setting| setting.revision == revision).ok_or(RefusalCode::Fenced)?;
+        let setting =
+            self.lease.filter(|setting| setting.revision == revision).ok_or(RefusalCode::Fenced)?;
         self.store_lease(step, LeaseSetting { earlier_ms: None, ..setting })
     }
 

@@ -1,10 +1,11 @@
 //! Removes a coordinator in two steps, so that it is not disconnected while its vote counts
 //! (`docs/development/decisions/0005-a-cluster-of-coordinators.md`, 2).
 //!
-//! First the coordinator is *leaving*: it is still a connected member, and the leader removes it from Raft. Then the leader proposes
-//! [`Action::CoordinatorLeft`], which deletes the record, and all members refuse its connections. Both steps are checked on apply, against
-//! Raft's voters as of that entry. So two concurrent removals through different coordinators cannot both pass, and if the leader dies
-//! between the steps, the next leader continues from the stored row.
+//! First the coordinator is *leaving*: it is still a connected member, and the leader removes it
+//! from Raft. Then the leader proposes [`Action::CoordinatorLeft`], which deletes the record, and
+//! all members refuse its connections. Both steps are checked on apply, against Raft's voters as of
+//! that entry. So two concurrent removals through different coordinators cannot both pass, and if
+//! the leader dies between the steps, the next leader continues from the stored row.
 //!
 //! [`Action::CoordinatorLeft`]: crate::state::command::Action::CoordinatorLeft
 
@@ -34,8 +35,9 @@ impl Cluster {
         self.coordinators().filter(|member| !self.is_leaving(&member.peer))
     }
 
-    /// Sets Raft's voters from this entry on; there are two sets during a membership change. The state has no row for them, because the
-    /// replication layer stores them next to the rows, as of the same entry.
+    /// Sets Raft's voters from this entry on; there are two sets during a membership change. The
+    /// state has no row for them, because the replication layer stores them next to the rows, as of
+    /// the same entry.
     pub fn set_voters(&mut self, voters: Vec<BTreeSet<u64>>) {
         self.voters = voters;
     }
@@ -50,9 +52,16 @@ impl Cluster {
 impl Cluster {
     /// Begins the removal of a coordinator. Idempotent.
     pub(in crate::state) fn leave_coordinator(&mut self, step: &mut Step, peer: &str) -> Reply {
-        let known = self.membership.members.get(peer).filter(|member| member.role == MemberRole::Coordinator);
+        let known = self
+            .membership
+            .members
+            .get(peer)
+            .filter(|member| member.role == MemberRole::Coordinator);
         if known.is_none() {
-            return Err(refuse(Code::MemberNotFound, format!("no coordinator has the peer id `{peer}`")));
+            return Err(refuse(
+                Code::MemberNotFound,
+                format!("no coordinator has the peer id `{peer}`"),
+            ));
         }
         self.check_leave(peer, false)?;
         self.begin_leave(step, peer);
@@ -68,30 +77,40 @@ impl Cluster {
         }
     }
 
-    /// Checks that this coordinator may begin to leave. Voters leave one at a time, and the remaining voters must be a majority, so that
-    /// they hold all committed entries without the leaver. `is_replaced`: a new coordinator takes its place.
-    pub(in crate::state) fn check_leave(&self, peer: &str, is_replaced: bool) -> Result<(), Refusal> {
+    /// Checks that this coordinator may begin to leave. Voters leave one at a time, and the
+    /// remaining voters must be a majority, so that they hold all committed entries without the
+    /// leaver. `is_replaced`: a new coordinator takes its place.
+    pub(in crate::state) fn check_leave(
+        &self,
+        peer: &str,
+        is_replaced: bool,
+    ) -> Result<(), Refusal> {
         if self.is_leaving(peer) {
             return Ok(());
         }
         let Some(member) = self.member(peer) else { return Ok(()) };
-        let staying: Vec<&MemberRecord> = self.staying().filter(|member| member.peer != peer).collect();
+        let staying: Vec<&MemberRecord> =
+            self.staying().filter(|member| member.peer != peer).collect();
         if staying.is_empty() && !is_replaced {
-            let detail =
-                format!("`{}` is the last coordinator; the state would be gone with it", member.name);
+            let detail = format!(
+                "`{}` is the last coordinator; the state would be gone with it",
+                member.name
+            );
             return Err(refuse(Code::LastCoordinator, detail));
         }
         if self.votes(member)
             && let Some(other) = self.leaving().find(|other| self.votes(other))
         {
-            let detail = format!("`{}` is leaving; `{}` can go when it has left", other.name, member.name);
+            let detail =
+                format!("`{}` is leaving; `{}` can go when it has left", other.name, member.name);
             return Err(refuse(Code::CoordinatorLeaving, detail));
         }
         let stays = |id: &&u64| staying.iter().any(|member| member.member == Some(**id));
         if !self.voters.iter().all(|set| 2 * set.iter().filter(stays).count() > set.len()) {
             let detail = format!(
-                "without `{}` those who stay are no majority of the coordinators that vote now; try again when `lote \
-                 status` shows more of them as voters, or let another coordinator join first",
+                "without `{}` those who stay are no majority of the coordinators that vote now; \
+                 try again when `lote status` shows more of them as voters, or let another \
+                 coordinator join first",
                 member.name
             );
             return Err(refuse(Code::NoMajority, detail));
@@ -103,7 +122,10 @@ impl Cluster {
     pub(in crate::state) fn coordinator_left(&mut self, step: &mut Step, peer: &str) -> Reply {
         let leaving = self.leaving().find(|member| member.peer == peer);
         let Some(member) = leaving else {
-            return Err(refuse(Code::MemberNotFound, format!("no coordinator `{peer}` is leaving")));
+            return Err(refuse(
+                Code::MemberNotFound,
+                format!("no coordinator `{peer}` is leaving"),
+            ));
         };
         if !self.voters.is_empty() && self.votes(member) {
             return Err(refuse(Code::CoordinatorVotes, format!("`{}` still votes", member.name)));

@@ -1,5 +1,5 @@
-//! The time and reason of each host's drain. Before a planned drain, the planner starts a task on the host only if the task's time limit
-//! ends before the drain begins.
+//! The time and reason of each host's drain. Before a planned drain, the planner starts a task on
+//! the host only if the task's time limit ends before the drain begins.
 
 use super::history::HostEvent;
 use crate::state::cluster::{Cluster, Event, LoadError};
@@ -52,14 +52,19 @@ impl Cluster {
         reason: &str,
     ) -> Reply {
         if reason.chars().count() > REASON_MAX || reason.contains(char::is_control) {
-            let why = format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
+            let why =
+                format!("The reason of a drain is one line of at most {REASON_MAX} characters.");
             return Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         }
         let reason = if reason.is_empty() { NO_REASON } else { reason };
         // A host whose drain is planned for later takes tasks until then.
         let has_begun = at <= step.now;
-        let drain =
-            PlannedDrain { at: at.max(step.now), reason: reason.to_owned(), has_begun, is_fault: false };
+        let drain = PlannedDrain {
+            at: at.max(step.now),
+            reason: reason.to_owned(),
+            has_begun,
+            is_fault: false,
+        };
         if let Some(host) = self.peers.get(peer).copied()
             && self.drain_after_reboot(step, host, &drain)
         {
@@ -86,7 +91,10 @@ impl Cluster {
             Some(reboot) => reboot.drain_afterwards.as_ref(),
             None => self.planned_drain(host),
         });
-        if begins && self.version() >= ClusterVersion::V11 && !drain.is_some_and(|drain| drain.has_begun) {
+        if begins
+            && self.version() >= ClusterVersion::V11
+            && !drain.is_some_and(|drain| drain.has_begun)
+        {
             let reason = drain.map(|drain| drain.reason.clone()).unwrap_or_default();
             return self.plan_drain(step, peer, step.now, &reason);
         }
@@ -100,7 +108,8 @@ impl Cluster {
         Ok(done)
     }
 
-    /// Drains a host that has failed, until an operator resumes it. If the host already has such a drain, the earlier reason is kept.
+    /// Drains a host that has failed, until an operator resumes it. If the host already has such a
+    /// drain, the earlier reason is kept.
     pub(in crate::state) fn drain_failed_host(
         &mut self,
         step: &mut Step,
@@ -122,10 +131,16 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(in crate::state) fn begin_planned_drain(&mut self, step: &mut Step, host: HostKey) -> Reply {
+    pub(in crate::state) fn begin_planned_drain(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+    ) -> Reply {
         let due = self.planned_drain(host).filter(|drain| !drain.has_begun && drain.at <= step.now);
-        let (drain, peer) =
-            due.cloned().zip(self.host(host).map(|host| host.peer.clone())).ok_or(RefusalCode::Fenced)?;
+        let (drain, peer) = due
+            .cloned()
+            .zip(self.host(host).map(|host| host.peer.clone()))
+            .ok_or(RefusalCode::Fenced)?;
         // A host that was removed in the meantime needs no drain.
         let has_begun = self.maintain_host(step, &peer, true).is_ok();
         self.forget_hook_faults(step, host);
@@ -133,7 +148,12 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_drain(&mut self, step: &mut Step, host: HostKey, drain: Option<PlannedDrain>) {
+    pub(super) fn set_drain(
+        &mut self,
+        step: &mut Step,
+        host: HostKey,
+        drain: Option<PlannedDrain>,
+    ) {
         match (&drain, self.planned_drain(host)) {
             (Some(drain), _) => step.put(keys::planned_drain(host), drain),
             (None, Some(_)) => step.delete(keys::planned_drain(host)),
@@ -142,7 +162,11 @@ impl Cluster {
         if drain.as_ref().is_some_and(|drain| drain.is_fault) {
             step.event(Event::HostFailed(host));
         }
-        self.note_host_event(step, host, drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain));
+        self.note_host_event(
+            step,
+            host,
+            drain.clone().map_or(HostEvent::Resumed, HostEvent::Drain),
+        );
         self.enter_drain(host, drain);
         step.event(Event::HostsChanged);
         step.dispatch.extend(self.nodes_on_host(host).map(|node| node.pool));
@@ -154,7 +178,9 @@ impl Cluster {
         drain: PlannedDrain,
     ) -> Result<(), LoadError> {
         if !self.hosts.contains_key(&host) {
-            return Err(LoadError::Inconsistent(format!("host {host} is to be drained and is missing")));
+            return Err(LoadError::Inconsistent(format!(
+                "host {host} is to be drained and is missing"
+            )));
         }
         self.enter_drain(host, Some(drain));
         Ok(())

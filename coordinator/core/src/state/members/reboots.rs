@@ -81,7 +81,8 @@ impl Cluster {
         reason: Option<&str>,
     ) -> Reply {
         let name = &self.worker(peer)?.name;
-        let never = || refuse(MembershipCode::MemberNotFound, format!("`{name}` has not joined yet"));
+        let never =
+            || refuse(MembershipCode::MemberNotFound, format!("`{name}` has not joined yet"));
         let record = self.host_by_peer(peer).ok_or_else(never)?;
         let host = record.key;
 
@@ -100,7 +101,8 @@ impl Cluster {
 
         let planned = self.planned_drain(host).filter(|drain| !drain.has_begun);
         let drain_afterwards = planned.or_else(|| self.displaced_plan(host)).cloned();
-        let reason = reason.map_or_else(|| "reboot".to_owned(), |reason| format!("reboot: {reason}"));
+        let reason =
+            reason.map_or_else(|| "reboot".to_owned(), |reason| format!("reboot: {reason}"));
         self.plan_drain(step, peer, step.now, &reason)?;
         self.store_reboot(step, host, PendingReboot { order: None, drain_afterwards });
         Ok(Outcome::Done)
@@ -113,16 +115,21 @@ impl Cluster {
                 "its worker is of an earlier release; upgrade it"
             }
             None => {
-                "its worker has not reported the machine's boot; try again in a minute, or read the worker's log"
+                "its worker has not reported the machine's boot; try again in a minute, or read \
+                 the worker's log"
             }
             Some(record) if !record.boot.has_reboot_command => {
-                "its worker has no reboot command; start the worker with --reboot-command 'systemctl reboot'"
+                "its worker has no reboot command; start the worker with --reboot-command \
+                 'systemctl reboot'"
             }
             Some(_) => {
-                let name =
-                    &self.other_workers_of_machine(host.key).find(|other| !self.is_draining(other.key))?.name;
+                let name = &self
+                    .other_workers_of_machine(host.key)
+                    .find(|other| !self.is_draining(other.key))?
+                    .name;
                 return Some(format!(
-                    "the worker {name} takes tasks on the same machine; run `lote host drain {name}` first"
+                    "the worker {name} takes tasks on the same machine; run `lote host drain \
+                     {name}` first"
                 ));
             }
         };
@@ -142,7 +149,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Whether the report would change anything. The time of a boot does not count, because it moves when the clock is set.
+    /// Whether the report would change anything. The time of a boot does not count, because it
+    /// moves when the clock is set.
     pub fn is_boot_news(&self, host: HostKey, report: &BootReport) -> bool {
         match report {
             BootReport::Running(new) => self.boot_of(host).is_none_or(|known| {
@@ -183,14 +191,19 @@ impl Cluster {
 
         let reboot = self.take_reboot(step, host);
         let was_requested = reboot.as_ref().is_some_and(|reboot| reboot.order.is_some());
-        self.note_host_event(step, host, HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested });
+        self.note_host_event(
+            step,
+            host,
+            HostEvent::Rebooted { kernel: boot.kernel.clone(), was_requested },
+        );
         if let Some(reboot) = reboot {
             let drain = reboot.drain_afterwards.map(|drain| drain.restored_at(step.now));
             self.replace_drain(step, host, drain);
         }
     }
 
-    /// Called after a restore or recovery, because an operator may have taken a request back in the state that was lost.
+    /// Called after a restore or recovery, because an operator may have taken a request back in the
+    /// state that was lost.
     pub(super) fn cancel_reboots(&mut self, step: &mut Step) {
         while let Some(host) = self.reboots.keys().next().copied() {
             self.fail_reboot(step, host, "its reboot was cancelled by a restore of the cluster");

@@ -1,5 +1,5 @@
-//! Decides which workers may vouch for users, that is, assert a user's identity. Root on a machine can act as any of its users, so an
-//! operator must first mark the worker as trusted.
+//! Decides which workers may vouch for users, that is, assert a user's identity. Root on a machine
+//! can act as any of its users, so an operator must first mark the worker as trusted.
 
 use super::refuse;
 use crate::state::access::User;
@@ -10,25 +10,28 @@ use crate::state::reply::{MembershipCode as Code, Outcome, Reply};
 use crate::state::step::Step;
 use lote_types::model::{MemberRole, Timestamp, TokenId};
 
-/// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at least once. No peer has this id.
+/// Sentinel in the trusted set: records that an operator has trusted or distrusted a worker at
+/// least once. No peer has this id.
 const DECIDED: &str = "";
 
 impl Cluster {
-    /// Whether this worker may vouch for a user's identity. Workers of an embedded cluster always may: they run on the operator's own
-    /// machine.
+    /// Whether this worker may vouch for a user's identity. Workers of an embedded cluster always
+    /// may: they run on the operator's own machine.
     pub fn is_trusted(&self, peer: &str) -> bool {
         let is_worker = self.member(peer).is_some_and(|member| member.role == MemberRole::Worker);
         is_worker && (self.settings().is_none() || self.membership.trusted.contains(peer))
     }
 
-    /// Whether this worker may state which user submitted a task with an account key. As before version 10, every worker may do so until an
-    /// operator first trusts or distrusts a worker. After that, only trusted workers may.
+    /// Whether this worker may state which user submitted a task with an account key. As before
+    /// version 10, every worker may do so until an operator first trusts or distrusts a worker.
+    /// After that, only trusted workers may.
     pub fn may_vouch(&self, peer: &str) -> bool {
         let is_worker = self.member(peer).is_some_and(|member| member.role == MemberRole::Worker);
         is_worker && (self.membership.trusted.is_empty() || self.is_trusted(peer))
     }
 
-    /// Whether the user's identity is still valid: either no worker asserted it, or that worker is still trusted.
+    /// Whether the user's identity is still valid: either no worker asserted it, or that worker is
+    /// still trusted.
     pub fn is_vouched(&self, user: &User) -> bool {
         user.by.as_deref().is_none_or(|worker| self.is_trusted(worker))
     }
@@ -62,12 +65,20 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(in crate::state) fn trust_host(&mut self, step: &mut Step, peer: &str, is_trusted: bool) -> Reply {
-        let unknown = || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
+    pub(in crate::state) fn trust_host(
+        &mut self,
+        step: &mut Step,
+        peer: &str,
+        is_trusted: bool,
+    ) -> Reply {
+        let unknown =
+            || refuse(Code::MemberNotFound, format!("no member has the peer id `{peer}`"));
         let member = self.member(peer).ok_or_else(unknown)?;
         if member.role != MemberRole::Worker {
-            let detail =
-                format!("`{}` is a coordinator; the worker of a machine vouches for its users", member.name);
+            let detail = format!(
+                "`{}` is a coordinator; the worker of a machine vouches for its users",
+                member.name
+            );
             return Err(refuse(Code::MemberRoleMismatch, detail));
         }
         self.set_trust(step, peer, is_trusted);
@@ -84,7 +95,9 @@ impl Cluster {
             self.note_host_event(step, host, super::history::HostEvent::Trusted(is_trusted));
         }
         match is_trusted {
-            true if self.membership.trusted.insert(peer.to_owned()) => step.put(keys::trusted(peer), &true),
+            true if self.membership.trusted.insert(peer.to_owned()) => {
+                step.put(keys::trusted(peer), &true)
+            }
             false => self.distrust(step, peer),
             true => {}
         }
@@ -111,8 +124,11 @@ mod tests {
     #[test]
     fn a_token_grants_trust_once() {
         let mut w = World::new();
-        let settings =
-            ClusterSettings { cluster_id: "id".to_owned(), lease_ms: 2_000, ca_certificate: String::new() };
+        let settings = ClusterSettings {
+            cluster_id: "id".to_owned(),
+            lease_ms: 2_000,
+            ca_certificate: String::new(),
+        };
         w.ok(Action::ClusterInit { settings: Box::new(settings) });
         let token = TokenId(1);
         let secret_hash = [7; 32];
@@ -127,7 +143,10 @@ mod tests {
         assert!(w.reload().grants_trust(token));
         w.ok(join("first"));
         assert!(w.reload().is_trusted("first"));
-        assert_eq!(w.act(join("second")).unwrap_err().code, RefusalCode::Membership(Code::TokenUsedUp));
+        assert_eq!(
+            w.act(join("second")).unwrap_err().code,
+            RefusalCode::Membership(Code::TokenUsedUp)
+        );
 
         w.ok(Action::HostTrust { peer: "first".to_owned(), is_trusted: false });
         w.ok(join("first"));
@@ -143,16 +162,24 @@ mod tests {
             admission: Box::new(admission),
             replacing: Replacing::AtOnce,
         };
-        let trust = |peer: &str, is_trusted| Action::HostTrust { peer: peer.to_owned(), is_trusted };
+        let trust =
+            |peer: &str, is_trusted| Action::HostTrust { peer: peer.to_owned(), is_trusted };
         w.ok(admit(worker("w")));
         assert!(w.cluster.is_trusted("w"), "on its operator's own machine");
-        let settings =
-            ClusterSettings { cluster_id: "id".to_owned(), lease_ms: 2_000, ca_certificate: String::new() };
+        let settings = ClusterSettings {
+            cluster_id: "id".to_owned(),
+            lease_ms: 2_000,
+            ca_certificate: String::new(),
+        };
         w.ok(Action::ClusterInit { settings: Box::new(settings) });
         w.ok(admit(coordinator("c")));
-        assert!(!w.cluster.is_trusted("w") && w.cluster.may_vouch("w") && !w.cluster.may_vouch("c"));
+        assert!(
+            !w.cluster.is_trusted("w") && w.cluster.may_vouch("w") && !w.cluster.may_vouch("c")
+        );
         w.ok(trust("w", true));
-        assert!(w.cluster.is_trusted("w") && w.reload().is_trusted("w") && w.cluster.may_vouch("w"));
+        assert!(
+            w.cluster.is_trusted("w") && w.reload().is_trusted("w") && w.cluster.may_vouch("w")
+        );
         assert_eq!(w.reload().digest(), w.cluster.digest());
         for (peer, code) in [("c", Code::MemberRoleMismatch), ("x", Code::MemberNotFound)] {
             assert_eq!(w.act(trust(peer, true)).unwrap_err().code, RefusalCode::Membership(code));

@@ -1,7 +1,7 @@
 //! Estimates how long tasks without a time limit run.
 //!
-//! The run times behind the estimates are hints. They are not stored, a restart rebuilds them from the tasks, and `apply` decides nothing
-//! by them.
+//! The run times behind the estimates are hints. They are not stored, a restart rebuilds them from
+//! the tasks, and `apply` decides nothing by them.
 
 use super::Person;
 use crate::state::cluster::Cluster;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 /// The estimated run time of a task whose job and owner have not run any task yet.
 const FIRST_ESTIMATE_MS: u64 = 600_000;
-/// Maximum number of a job's running tasks that are read to find the longest run time. Tasks start in key order, so the first tasks have
-/// run longest.
+/// Maximum number of a job's running tasks that are read to find the longest run time. Tasks start
+/// in key order, so the first tasks have run longest.
 const RUNNING_READ_MAX: usize = 8;
 /// The least margin of [`Cluster::is_overrun`]. It covers the delays of a busy machine.
 const OVERRUN_MARGIN_MIN_MS: u64 = 10_000;
@@ -35,7 +35,8 @@ pub enum Basis {
     Guess,
 }
 
-/// Compares the expected run times of one user's tasks. Of two tasks with the same basis, the one with more `ms` takes at least as long.
+/// Compares the expected run times of one user's tasks. Of two tasks with the same basis, the one
+/// with more `ms` takes at least as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Length {
     pub basis: Basis,
@@ -58,7 +59,8 @@ impl Estimate {
         self.ended_ms.unwrap_or(FIRST_ESTIMATE_MS).max(self.running_ms)
     }
 
-    /// Returns a task's estimated end. A task that has exceeded its estimate is expected to take twice its run time so far.
+    /// Returns a task's estimated end. A task that has exceeded its estimate is expected to take
+    /// twice its run time so far.
     pub fn end(&self, started: Timestamp, now: Timestamp) -> Timestamp {
         let ran_ms = now.since_ms(started);
         if ran_ms < self.ms() { started.plus_ms(self.ms()) } else { now.plus_ms(ran_ms) }
@@ -71,7 +73,8 @@ impl Estimate {
 }
 
 impl Job {
-    /// The length of a task with this time limit, while another task of the job has run for `running_ms`.
+    /// The length of a task with this time limit, while another task of the job has run for
+    /// `running_ms`.
     pub(in crate::state) fn length(&self, limit_ms: Option<u64>, running_ms: u64) -> Length {
         match (limit_ms, self.longest_run_ms) {
             (Some(ms), _) => Length { basis: Basis::Limit, ms },
@@ -84,14 +87,18 @@ impl Job {
 impl Cluster {
     pub fn estimate(&self, job: JobKey, now: Timestamp) -> Estimate {
         let Some(job) = self.jobs.get(&job) else { return Estimate::default() };
-        let starts =
-            job.held.iter().take(RUNNING_READ_MAX).filter_map(|task| self.tasks.get(task)?.running_since());
+        let starts = job
+            .held
+            .iter()
+            .take(RUNNING_READ_MAX)
+            .filter_map(|task| self.tasks.get(task)?.running_since());
         let running_ms = starts.min().map_or(0, |started| now.since_ms(started));
         Estimate { running_ms, ..self.estimate_from_ended(job) }
     }
 
     fn estimate_from_ended(&self, job: &Job) -> Estimate {
-        let of_owner = || self.run_history(job.record.account, &job.owner)?.last_two_ms.into_iter().max();
+        let of_owner =
+            || self.run_history(job.record.account, &job.owner)?.last_two_ms.into_iter().max();
         Estimate {
             ended_ms: job.longest_run_ms.or_else(of_owner),
             running_ms: 0,
@@ -103,8 +110,9 @@ impl Cluster {
         self.accounts.get(&account)?.run_histories.get(person)
     }
 
-    /// Whether a task of the job *overruns*: it takes twice its estimate, plus a quarter of the time after which jobs are overdue. Estimates
-    /// are often wrong by hours, so a smaller margin would soon keep most users from backfilling.
+    /// Whether a task of the job *overruns*: it takes twice its estimate, plus a quarter of the
+    /// time after which jobs are overdue. Estimates are often wrong by hours, so a smaller margin
+    /// would soon keep most users from backfilling.
     pub fn is_overrun(&self, job: JobKey, ran_ms: u64) -> bool {
         ran_ms > OVERRUN_MARGIN_MIN_MS
             && self.jobs.get(&job).is_some_and(|job| {
@@ -114,7 +122,12 @@ impl Cluster {
     }
 
     /// When the last of the user's ended tasks that overran on this host had started.
-    pub fn last_overrun(&self, account: AccountId, person: &Person, host: HostKey) -> Option<Timestamp> {
+    pub fn last_overrun(
+        &self,
+        account: AccountId,
+        person: &Person,
+        host: HostKey,
+    ) -> Option<Timestamp> {
         self.run_history(account, person)?.overruns.get(&host).copied()
     }
 
@@ -126,10 +139,14 @@ impl Cluster {
         before: Option<TaskIndexEntry>,
         after: Option<TaskIndexEntry>,
     ) {
-        let has_ended =
-            |standing: &TaskIndexEntry| matches!(standing.shown, ShownState::Succeeded | ShownState::Failed);
-        let ended = after.filter(|after| has_ended(after) && !before.as_ref().is_some_and(has_ended));
-        let Some(took_ms) = ended.map(|ended| ended.times.took_ms).filter(|ms| *ms > 0) else { return };
+        let has_ended = |standing: &TaskIndexEntry| {
+            matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
+        };
+        let ended =
+            after.filter(|after| has_ended(after) && !before.as_ref().is_some_and(has_ended));
+        let Some(took_ms) = ended.map(|ended| ended.times.took_ms).filter(|ms| *ms > 0) else {
+            return;
+        };
         let overrun = self.overrun(task, job, took_ms);
 
         let Some(job) = self.jobs.get_mut(&job) else { return };

@@ -1,8 +1,10 @@
-//! The usage ledger: one entry per job for each day on which one of its runs ended. Kept for [`KEPT_DAYS`] even if the job is deleted.
+//! The usage ledger: one entry per job for each day on which one of its runs ended. Kept for
+//! [`KEPT_DAYS`] even if the job is deleted.
 //!
-//! Entries that may still change are in memory and have a row each. Entries of earlier days are combined into immutable pages ([`Page`]),
-//! which are read only to answer queries; so a million entries take no memory and are read within a second. The state keeps only the last
-//! day of each page, and drops the page when that day is old enough.
+//! Entries that may still change are in memory and have a row each. Entries of earlier days are
+//! combined into immutable pages ([`Page`]), which are read only to answer queries; so a million
+//! entries take no memory and are read within a second. The state keeps only the last day of each
+//! page, and drops the page when that day is old enough.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::{Hold, ShownState, TaskIndexEntry};
@@ -18,12 +20,15 @@ use std::collections::BTreeMap;
 pub const KEPT_DAYS: u32 = 400;
 /// Number of ledger entries that are stored together in one row (a page).
 const PAGE_ENTRIES: usize = 500;
-/// Maximum number of ledger entries in memory before some move to a stored page. It exceeds an account's quota of active jobs.
+/// Maximum number of ledger entries in memory before some move to a stored page. It exceeds an
+/// account's quota of active jobs.
 const OPEN_MAX: usize = 24_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// Days since 1970, by UTC.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Day(pub u32);
 
 impl Day {
@@ -111,7 +116,8 @@ impl UsageLedger {
         self.pages.insert(number, last);
     }
 
-    /// Whether to write a page now: past days have enough entries to fill a page, or too many entries are in memory.
+    /// Whether to write a page now: past days have enough entries to fill a page, or too many
+    /// entries are in memory.
     fn is_page_due(&self, today: Day) -> bool {
         let is_over = |entry: &(Day, JobKey)| entry.0 < today;
         self.open.len() > OPEN_MAX || self.open.keys().nth(PAGE_ENTRIES - 1).is_some_and(is_over)
@@ -131,7 +137,8 @@ impl UsageLedger {
             step.put(keys::spent_entries(account, number), &page);
             self.pages.insert(number, last);
         }
-        while let Some((number, last)) = self.pages.first_key_value().map(|(number, last)| (*number, *last))
+        while let Some((number, last)) =
+            self.pages.first_key_value().map(|(number, last)| (*number, *last))
             && last < first_kept
             && step.spend()
         {
@@ -166,7 +173,8 @@ pub(in crate::state) struct TaskRunTimes {
 }
 
 impl TaskRunTimes {
-    /// Copies the fields from a task. `started_before` is the start time of its latest run before the current change.
+    /// Copies the fields from a task. `started_before` is the start time of its latest run before
+    /// the current change.
     pub fn of(task: &TaskRecord, started_before: Option<Timestamp>) -> TaskRunTimes {
         TaskRunTimes {
             task: task.key,
@@ -221,7 +229,8 @@ impl Cluster {
         }
     }
 
-    /// Records a task's usage if a run has ended or the task has completed. Called when the task changes state or is removed.
+    /// Records a task's usage if a run has ended or the task has completed. Called when the task
+    /// changes state or is removed.
     pub(in crate::state) fn note_spent(
         &mut self,
         step: &mut Step,
@@ -229,9 +238,11 @@ impl Cluster {
         before: &TaskIndexEntry,
         after: Option<&TaskIndexEntry>,
     ) {
-        let running = |standing: &TaskIndexEntry| standing.held.filter(|(_, hold)| *hold == Hold::Running);
-        let is_over =
-            |standing: &TaskIndexEntry| matches!(standing.shown, ShownState::Succeeded | ShownState::Failed);
+        let running =
+            |standing: &TaskIndexEntry| standing.held.filter(|(_, hold)| *hold == Hold::Running);
+        let is_over = |standing: &TaskIndexEntry| {
+            matches!(standing.shown, ShownState::Succeeded | ShownState::Failed)
+        };
         if self.version() < ClusterVersion::V10 || after.and_then(running).is_some() {
             return;
         }
@@ -244,7 +255,8 @@ impl Cluster {
             spent.tasks = 1;
             spent.failures = u64::from(after.shown == ShownState::Failed);
         }
-        // Detect a short run whose start and end arrived in one report, so that the task was never in the running state.
+        // Detect a short run whose start and end arrived in one report, so that the task was never
+        // in the running state.
         let was_told_late = running(before).is_none() && run.started != run.started_before;
         let (node, from) = match running(before) {
             Some((node, _)) => (Some(node), run.started_before),
@@ -279,10 +291,13 @@ impl Cluster {
 
     /// Whether the account's ledger lists this page, so that its row should exist.
     pub fn has_spent_page(&self, account: AccountId, number: u32) -> bool {
-        self.accounts.get(&account).is_some_and(|account| account.ledger.pages.contains_key(&number))
+        self.accounts
+            .get(&account)
+            .is_some_and(|account| account.ledger.pages.contains_key(&number))
     }
 
-    /// Returns an account's usage from day `since`: the in-memory entries, and the numbers of the stored pages with the other entries.
+    /// Returns an account's usage from day `since`: the in-memory entries, and the numbers of the
+    /// stored pages with the other entries.
     pub fn spent_since(&self, account: AccountId, since: Day) -> (Vec<Entry>, Vec<u32>) {
         let Some(account) = self.accounts.get(&account) else { return Default::default() };
         let open = account.ledger.open.range((since, JobKey::default())..);
@@ -355,7 +370,9 @@ mod tests {
         let hours = w.cluster.people(ACCOUNT, w.now)[0].used;
         assert!((16_250 * 31_990..=16_250 * 32_000).contains(&hours), "{hours}");
 
-        let used = |attempt: AttemptRef| (attempt, Usage { user_ms: 30, kernel_ms: 5, ..Usage::default() });
+        let used = |attempt: AttemptRef| {
+            (attempt, Usage { user_ms: 30, kernel_ms: 5, ..Usage::default() })
+        };
         w.tell(vec![used(first), used(second)], AttemptFacts::of_usage);
         w.tell(vec![(first, 70), (second, 900), (late, 80)], AttemptFacts::of_peak);
         let all = UsageTotals { cpu_ms: 70, peak_mib: 900, ..asked };
@@ -402,7 +419,8 @@ mod tests {
         w.pass_ms(crate::state::LEAP_MS);
         spend(&mut w, "much-later");
         assert_eq!(pages(&w), 0);
-        let of_pages = |key: &&Vec<u8>| matches!(keys::split(key), Some((_, keys::Table::SpentEntries, _)));
+        let of_pages =
+            |key: &&Vec<u8>| matches!(keys::split(key), Some((_, keys::Table::SpentEntries, _)));
         assert_eq!(w.rows.keys().filter(of_pages).count(), 0);
         assert_eq!(w.reload().digest(), w.cluster.digest());
     }

@@ -1,5 +1,6 @@
-//! Lending: in a pool that lends, preemptible tasks *borrow* their resources, and do not count against their owner's limits on cores,
-//! memory and GPUs. The tasks by which an owner then exceeds a limit lose the protection of their priority.
+//! Lending: in a pool that lends, preemptible tasks *borrow* their resources, and do not count
+//! against their owner's limits on cores, memory and GPUs. The tasks by which an owner then exceeds
+//! a limit lose the protection of their priority.
 
 use super::Work;
 use super::shares::{CORES, GPUS, Share};
@@ -22,7 +23,8 @@ impl Cluster {
 
     /// Whether the job is preemptible, and was made at cluster version 12 or later.
     pub(in crate::state) fn yields_to_later_jobs(&self, job: &Job) -> bool {
-        job.is_preemptible() && self.last_job_before_lending.is_some_and(|last| job.record.key > last)
+        job.is_preemptible()
+            && self.last_job_before_lending.is_some_and(|last| job.record.key > last)
     }
 
     pub(in crate::state) fn lends(&self, pool: PoolKey) -> bool {
@@ -33,8 +35,14 @@ impl Cluster {
         self.yields_to_later_jobs(job) && self.lends(pool)
     }
 
-    /// Says that the job waits for a limit, and whether it could borrow instead. `has_room`: a machine could run it now.
-    pub(in crate::state) fn explain_share(&self, job: &Job, share: Share, has_room: bool) -> WaitReason {
+    /// Says that the job waits for a limit, and whether it could borrow instead. `has_room`: a
+    /// machine could run it now.
+    pub(in crate::state) fn explain_share(
+        &self,
+        job: &Job,
+        share: Share,
+        has_room: bool,
+    ) -> WaitReason {
         let is_built_in = share.is_memory || [CORES, GPUS].contains(&share.name.as_str());
         let rules = self.rules_of(job);
         let could_borrow = has_room && is_built_in && rules.lends && !job.is_preemptible();
@@ -47,7 +55,8 @@ impl Cluster {
         WaitReason::Share { share, owner: job.owner.as_deref().map(str::to_owned), borrows_with }
     }
 
-    /// Whether a task that needs `work` borrows beyond a limit of an owner who holds `held` besides it.
+    /// Whether a task that needs `work` borrows beyond a limit of an owner who holds `held` besides
+    /// it.
     pub fn borrows_beyond_limit(&self, work: Work, held: Work) -> bool {
         let borrowed = work.minus(work.without_borrowed());
         self.shares.iter().any(|(name, each)| {
@@ -56,19 +65,21 @@ impl Cluster {
         })
     }
 
-    /// Whether a task on a node is beyond its owner's limit. Ordinary tasks fill the limit first, and then borrowers in the order in which
-    /// they were submitted.
+    /// Whether a task on a node is beyond its owner's limit. Ordinary tasks fill the limit first,
+    /// and then borrowers in the order in which they were submitted.
     pub fn is_beyond_limit(&self, task: &TaskRecord) -> bool {
         let owner = self.person(task.job);
         let Some(account) = self.accounts.get(&task.account) else { return false };
-        let Some((recent, work)) = account.people.get(owner).zip(self.borrowed_work(task.key)) else {
+        let Some((recent, work)) = account.people.get(owner).zip(self.borrowed_work(task.key))
+        else {
             return false;
         };
 
         let jobs = account.jobs_on_nodes.iter().filter_map(|job| self.jobs.get(job));
         let jobs = jobs.filter(|job| job.is_preemptible() && job.owner == *owner);
-        let mut later =
-            jobs.flat_map(|job| job.held.after(task.key)).filter_map(|later| self.borrowed_work(later));
+        let mut later = jobs
+            .flat_map(|job| job.held.after(task.key))
+            .filter_map(|later| self.borrowed_work(later));
 
         let mut before = recent.held.work.minus(work);
         while self.borrows_beyond_limit(work, before) {

@@ -7,7 +7,8 @@ use lote_types::model::{HostKey, TaskKey};
 use std::collections::BTreeSet;
 
 impl Cluster {
-    /// The cluster's current hosts, grouped by machine. A host that does not report its machine is a group of its own.
+    /// The cluster's current hosts, grouped by machine. A host that does not report its machine is
+    /// a group of its own.
     pub fn hosts_by_machine(&self) -> impl Iterator<Item = Vec<&HostRecord>> {
         self.present_hosts().filter_map(|host| {
             let group = self.supplies.hosts_of_machine(host.key).filter_map(|key| self.host(key));
@@ -19,11 +20,13 @@ impl Cluster {
         })
     }
 
-    /// The tasks on a host's nodes, including tasks that take only slots. A multi-node task appears once on each of its nodes.
+    /// The tasks on a host's nodes, including tasks that take only slots. A multi-node task appears
+    /// once on each of its nodes.
     pub fn occupants(&self, host: HostKey) -> impl Iterator<Item = (&TaskRecord, Work)> {
         self.nodes_on_host(host).filter_map(|node| self.nodes.get(node.key)).flat_map(move |node| {
             let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
-            let of_subtasks = subtasks.filter(|subtask| subtask.is_open()).map(|subtask| subtask.task);
+            let of_subtasks =
+                subtasks.filter(|subtask| subtask.is_open()).map(|subtask| subtask.task);
             let tasks: BTreeSet<TaskKey> = node.held.iter().chain(of_subtasks).collect();
             tasks.into_iter().filter_map(move |key| {
                 let task = self.tasks.get(key)?;

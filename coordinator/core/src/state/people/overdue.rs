@@ -1,7 +1,9 @@
-//! Overdue jobs: a user's longest-waiting job comes before the fair-share order once it has waited too long.
+//! Overdue jobs: a user's longest-waiting job comes before the fair-share order once it has waited
+//! too long.
 //!
-//! A job is not overdue while its owner runs a task that is at least as large, and only one task per user and hour gets this precedence.
-//! Otherwise an old sweep would take every GPU that comes free, and switch fair share off.
+//! A job is not overdue while its owner runs a task that is at least as large, and only one task
+//! per user and hour gets this precedence. Otherwise an old sweep would take every GPU that comes
+//! free, and switch fair share off.
 
 use super::{Person, Work};
 use crate::state::cluster::Cluster;
@@ -17,11 +19,13 @@ use std::collections::BTreeMap;
 
 /// Minimum time between two starts of one user's overdue tasks.
 const OVERDUE_EVERY_MS: u64 = 3_600_000;
-/// Maximum number of jobs of one kind that the search for an overdue job skips because no machine could run them.
+/// Maximum number of jobs of one kind that the search for an overdue job skips because no machine
+/// could run them.
 const PASSED_MAX: usize = 16;
 /// This many equal tasks that have all waited too long are a *sweep*.
 const SWEEP_TASKS: u64 = 16;
-/// The same for tasks of one GPU or one core. Larger tasks must collect their resources again each time that they lose their place.
+/// The same for tasks of one GPU or one core. Larger tasks must collect their resources again each
+/// time that they lose their place.
 const SMALL_SWEEP_TASKS: u64 = 4;
 
 /// Counts one user's tasks by their size: millicores, memory and GPUs.
@@ -53,7 +57,8 @@ impl TaskSizes {
 }
 
 impl Job {
-    /// The time since which the job has waited only for capacity or a limit. Valid while the job is queued.
+    /// The time since which the job has waited only for capacity or a limit. Valid while the job is
+    /// queued.
     pub fn waiting_since(&self) -> Timestamp {
         self.record.state_changed.max(self.ready_since.unwrap_or_default())
     }
@@ -71,9 +76,11 @@ impl Job {
 }
 
 impl Cluster {
-    /// Records the time if the job is about to enter its pool's queue. Most jobs enter it when they become active, and need no row.
+    /// Records the time if the job is about to enter its pool's queue. Most jobs enter it when they
+    /// become active, and need no row.
     pub(in crate::state) fn note_ready(&mut self, step: &mut Step, key: JobKey) {
-        let enters = |job: &&Job| job.queued.is_none() && job.may_start() && step.now > job.waiting_since();
+        let enters =
+            |job: &&Job| job.queued.is_none() && job.may_start() && step.now > job.waiting_since();
         let Some(job) = self.jobs.get(&key).map(Box::as_ref).filter(enters) else { return };
         let pool = self.pool_by_id(job.record.account, &job.record.spec.pool);
         let claims = job.request().is_some() || pool.is_some_and(|pool| pool.spec.follows_machines);
@@ -117,7 +124,8 @@ impl Cluster {
         let ((since, job), view, equals) =
             overdue.min_by_key(|&((since, job), ..)| (priority(job), since, job))?;
 
-        // A sweep is overdue again whenever its last task has made way for another overdue job. By its age it would win each time.
+        // A sweep is overdue again whenever its last task has made way for another overdue job. By
+        // its age it would win each time.
         match last {
             Some(last) if view.is_sweep(equals, now) => Some((since.max(last), job)),
             _ => Some((since, job)),
@@ -128,12 +136,15 @@ impl Cluster {
     pub(in crate::state) fn note_overdue_start(&mut self, step: &mut Step, key: JobKey) {
         let Some(job) = self.jobs.get(&key) else { return };
         let account = job.record.account;
-        // Check the job's waiting time first, so that ordinary task starts avoid the slower `overdue_job` search.
-        let is_old = self
-            .pool_by_id(account, &job.record.spec.pool)
-            .is_some_and(|pool| step.now.since_ms(job.waiting_since()) >= pool.spec.rules.overdue_ms());
+        // Check the job's waiting time first, so that ordinary task starts avoid the slower
+        // `overdue_job` search.
+        let is_old = self.pool_by_id(account, &job.record.spec.pool).is_some_and(|pool| {
+            step.now.since_ms(job.waiting_since()) >= pool.spec.rules.overdue_ms()
+        });
         if is_old
-            && self.overdue_job(account, &job.owner, step.now).is_some_and(|(_, overdue)| overdue == key)
+            && self
+                .overdue_job(account, &job.owner, step.now)
+                .is_some_and(|(_, overdue)| overdue == key)
         {
             step.put(keys::overdue_start(account, job.owner.as_deref()), &self.meta.clock);
             if let Some(account) = self.accounts.get_mut(&account) {
@@ -145,14 +156,22 @@ impl Cluster {
 
 impl<'a> ReadyPool<'a> {
     /// The user's jobs that claim resources and are not preemptible. Only these become overdue.
-    fn ordinary_jobs(self, person: &Person) -> impl Iterator<Item = (&'a Shape, &'a EqualJobs)> + use<'a> {
+    fn ordinary_jobs(
+        self,
+        person: &Person,
+    ) -> impl Iterator<Item = (&'a Shape, &'a EqualJobs)> + use<'a> {
         let jobs = self.queue().and_then(|queue| queue.by_owner.get(person));
-        let shapes = jobs.into_iter().flat_map(|jobs| &jobs.by_shape).map(|(shape, jobs)| (&**shape, jobs));
+        let shapes =
+            jobs.into_iter().flat_map(|jobs| &jobs.by_shape).map(|(shape, jobs)| (&**shape, jobs));
         shapes.filter(move |(shape, _)| self.claims(shape) && !shape.is_preemptible())
     }
 
     /// The first few of `jobs` that have waited long enough to be overdue.
-    fn old_jobs(self, jobs: &EqualJobs, now: Timestamp) -> impl Iterator<Item = (Timestamp, JobKey)> {
+    fn old_jobs(
+        self,
+        jobs: &EqualJobs,
+        now: Timestamp,
+    ) -> impl Iterator<Item = (Timestamp, JobKey)> {
         let overdue_ms = self.pool.spec.rules.overdue_ms();
         jobs.longest_waiting()
             .take_while(move |(since, _)| now.since_ms(*since) >= overdue_ms)
@@ -161,14 +180,16 @@ impl<'a> ReadyPool<'a> {
 
     /// The sizes of the job's next tasks, without tasks that could never run in this pool.
     fn next_sizes(&self, job: JobKey) -> impl Iterator<Item = Work> {
-        self.first_tasks(job).filter_map(|task| Some(self.task_work(&task, self.possible_node(&task)?)))
+        self.first_tasks(job)
+            .filter_map(|task| Some(self.task_work(&task, self.possible_node(&task)?)))
     }
 
     fn is_sweep(self, jobs: &EqualJobs, now: Timestamp) -> bool {
         let old = self.old_jobs(jobs, now).filter_map(|(_, job)| self.cluster.job(job));
         let tasks: u64 = old.map(|job| job.counts.active).sum();
         let is_small = || {
-            let first = jobs.longest_waiting().next().and_then(|(_, job)| self.next_sizes(job).next());
+            let first =
+                jobs.longest_waiting().next().and_then(|(_, job)| self.next_sizes(job).next());
             first.is_some_and(|size| {
                 matches!((size.amount.gpus, size.amount.millicores), (1, _) | (0, ..=1_000))
             })
@@ -178,20 +199,25 @@ impl<'a> ReadyPool<'a> {
 
     fn first_overdue(self, jobs: &EqualJobs, now: Timestamp) -> Option<(Timestamp, JobKey)> {
         for (since, job) in self.old_jobs(jobs, now) {
-            let owner = self.cluster.accounts.get(&self.pool.account)?.people.get(self.cluster.person(job));
+            let owner =
+                self.cluster.accounts.get(&self.pool.account)?.people.get(self.cluster.person(job));
             let mut sizes = self.next_sizes(job).peekable();
             if sizes.peek().is_some() {
-                let is_served = owner.is_some_and(|owner| sizes.all(|size| owner.sizes.has_at_least(size)));
+                let is_served =
+                    owner.is_some_and(|owner| sizes.all(|size| owner.sizes.has_at_least(size)));
                 return (!is_served).then_some((since, job));
             }
         }
         None
     }
 
-    /// The rule of cluster version 11, by which its logs are applied: the oldest job is overdue, whatever its owner runs.
+    /// The rule of cluster version 11, by which its logs are applied: the oldest job is overdue,
+    /// whatever its owner runs.
     fn overdue_at_version_11(self, person: &Person, now: Timestamp) -> Option<(Timestamp, JobKey)> {
         let oldest = |has_demand: bool| {
-            let shapes = self.ordinary_jobs(person).filter(|(shape, _)| shape.demand.is_some() == has_demand);
+            let shapes = self
+                .ordinary_jobs(person)
+                .filter(|(shape, _)| shape.demand.is_some() == has_demand);
             let mut old: Vec<_> = shapes.flat_map(|(_, jobs)| self.old_jobs(jobs, now)).collect();
             old.sort_unstable();
             old.into_iter().take(PASSED_MAX).find(|(_, job)| self.next_sizes(*job).next().is_some())

@@ -1,6 +1,8 @@
-//! Quotas: how much one person may queue, store and keep open, so that no person exhausts shared resources.
+//! Quotas: how much one person may queue, store and keep open, so that no person exhausts shared
+//! resources.
 //!
-//! Operators set them like the limits of [`super::shares`]. A task beyond such a limit waits; a request beyond a quota is refused.
+//! Operators set them like the limits of [`super::shares`]. A task beyond such a limit waits; a
+//! request beyond a quota is refused.
 
 use super::roster::removed;
 use crate::state::blobs::BlobAction;
@@ -76,7 +78,12 @@ impl Job {
 
 impl Account {
     /// Updates the counters after a job or schedule has changed.
-    pub(in crate::state) fn note_queued(&mut self, owner: &super::Person, before: Queued, after: Queued) {
+    pub(in crate::state) fn note_queued(
+        &mut self,
+        owner: &super::Person,
+        before: Queued,
+        after: Queued,
+    ) {
         self.jobs_active = self.jobs_active.saturating_add(after.jobs).saturating_sub(before.jobs);
         let Some(owner) = owner.as_ref().filter(|_| before != after) else { return };
         let sum = self.queued.entry(owner.clone()).or_default();
@@ -94,7 +101,8 @@ impl Account {
 }
 
 impl Cluster {
-    /// Returns the quota with this name. An existing named limit takes precedence, because older releases allowed any name for a limit.
+    /// Returns the quota with this name. An existing named limit takes precedence, because older
+    /// releases allowed any name for a limit.
     pub fn quota_named(&self, name: &str) -> Option<Quota> {
         let quota = Quota::ALL.into_iter().find(|quota| quota.name() == name)?;
         (self.version() >= ClusterVersion::V11 && self.limits().all(|(known, ..)| known != name))
@@ -102,15 +110,19 @@ impl Cluster {
     }
 
     fn quota(&self, quota: Quota) -> Option<u32> {
-        let set = self.shares.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
+        let set =
+            self.shares.get(quota.name()).filter(|_| self.quota_named(quota.name()).is_some());
         set.copied().or(quota.by_default())
     }
 
     /// Refuses a request if the user's resulting `total` would exceed the quota.
     pub fn check_quota(&self, quota: Quota, person: &str, total: u64) -> Result<(), Refusal> {
-        let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else { return Ok(()) };
-        let shown =
-            |amount| if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() };
+        let Some(most) = self.quota(quota).map(u64::from).filter(|most| total > *most) else {
+            return Ok(());
+        };
+        let shown = |amount| {
+            if quota == Quota::Storage { Mib(amount).to_string() } else { amount.to_string() }
+        };
         let (what, remedy) = match quota {
             Quota::OpenJobs => ("open jobs and schedules", "Let some end or cancel them"),
             Quota::WaitingTasks => ("waiting tasks", "Submit fewer at a time"),
@@ -123,7 +135,8 @@ impl Cluster {
             _ => RefusalCode::PersonalLimitReached,
         };
         Err(Refusal::new(code).because(format!(
-            "`{person}` would have {} {what}, and the limit `{}` allows each person {}. {remedy}, or ask an operator.",
+            "`{person}` would have {} {what}, and the limit `{}` allows each person {}. {remedy}, \
+             or ask an operator.",
             shown(total),
             quota.name(),
             shown(most)
@@ -165,18 +178,21 @@ impl Cluster {
         }
     }
 
-    /// Refuses if `new` more waiting tasks would exceed the owner's quota. Array tasks that are still being added count too.
+    /// Refuses if `new` more waiting tasks would exceed the owner's quota. Array tasks that are
+    /// still being added count too.
     pub(in crate::state) fn check_waiting_tasks(
         &self,
         account: AccountId,
         owner: Option<&str>,
         new: u64,
     ) -> Result<(), Refusal> {
-        let Some(person) = owner.filter(|_| new > 0 && self.version() >= ClusterVersion::V11) else {
+        let Some(person) = owner.filter(|_| new > 0 && self.version() >= ClusterVersion::V11)
+        else {
             return Ok(());
         };
-        let is_theirs =
-            |job| self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account);
+        let is_theirs = |job| {
+            self.owner(job) == owner && self.job(job).is_some_and(|job| job.account == account)
+        };
         let to_come = self.cursors.keys().map(|cursor| match *cursor {
             CursorKey::Array(job) if is_theirs(job) => self.array_left(job),
             _ => 0,
@@ -192,8 +208,9 @@ impl Cluster {
         self.quota(Quota::Storage).is_some()
     }
 
-    /// Whether equal chunks of a person's snapshots and results count once. The state does not know the chunks, so the coordinator that
-    /// proposes a write then counts them, and `apply` counts only the other files.
+    /// Whether equal chunks of a person's snapshots and results count once. The state does not know
+    /// the chunks, so the coordinator that proposes a write then counts them, and `apply` counts
+    /// only the other files.
     pub fn counts_distinct_chunks(&self) -> bool {
         self.version() >= ClusterVersion::V12
     }
@@ -224,7 +241,12 @@ impl Cluster {
                 }
             }
         }
-        self.blobs.apply(Stamp { index: step.index, now: step.now }, step.account, action, step.batch)
+        self.blobs.apply(
+            Stamp { index: step.index, now: step.now },
+            step.account,
+            action,
+            step.batch,
+        )
     }
 
     fn check_not_removed(&self, person: &str) -> Result<(), Refusal> {

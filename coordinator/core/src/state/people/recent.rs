@@ -1,8 +1,9 @@
 //! Each user's recent usage, which decays exponentially: after one half-life, half of it counts.
 //!
-//! Usage consists of a sum, the time of that sum, and the resources in use now. While those resources stay the same, the sum at any later
-//! time follows from these three values. So running tasks cause no updates, and a user with thousands of jobs costs as much as a user with
-//! one. All arithmetic uses integers, so that every coordinator gets the same result.
+//! Usage consists of a sum, the time of that sum, and the resources in use now. While those
+//! resources stay the same, the sum at any later time follows from these three values. So running
+//! tasks cause no updates, and a user with thousands of jobs costs as much as a user with one. All
+//! arithmetic uses integers, so that every coordinator gets the same result.
 
 use super::overdue::TaskSizes;
 use super::{ComputeAmount, HeldResources, Work};
@@ -13,10 +14,12 @@ use serde::{Deserialize, Serialize};
 const ONE: u128 = 1 << 56;
 /// The natural logarithm of 2, in fixed point.
 const LN_2: u128 = 49_946_518_145_322_874;
-/// Held resources count as if already used for this long, so that users with equal usage alternate before their new tasks add usage.
+/// Held resources count as if already used for this long, so that users with equal usage alternate
+/// before their new tasks add usage.
 const AHEAD_MS: u64 = 60_000;
 const HOUR_MS: u64 = 3_600_000;
-/// Maximum number of millicores that are counted. It exceeds any real workload, and keeps the arithmetic from overflowing.
+/// Maximum number of millicores that are counted. It exceeds any real workload, and keeps the
+/// arithmetic from overflowing.
 const MILLICORES_MAX: u64 = 1 << 34;
 
 /// Fair-share settings, which decide the order in which users are served.
@@ -91,7 +94,8 @@ pub(in crate::state) struct RecentUsage {
     used: DecayingUsage,
     /// The resources of the user's running tasks. Derived from the task records, and not persisted.
     pub running: Work,
-    /// The resources that the user's tasks hold on nodes, running or not. Also derived from the task records.
+    /// The resources that the user's tasks hold on nodes, running or not. Also derived from the
+    /// task records.
     pub held: HeldResources,
     /// The sizes of the tasks that make up `held`.
     pub sizes: TaskSizes,
@@ -113,8 +117,8 @@ impl RecentUsage {
         self.used.at = now;
     }
 
-    /// Updates `used` to `now`: decays past usage, and adds the usage since the last update. Call this before `running` or the rules
-    /// change.
+    /// Updates `used` to `now`: decays past usage, and adds the usage since the last update. Call
+    /// this before `running` or the rules change.
     pub fn advance(&mut self, now: Timestamp, rules: TurnRules) {
         if now != self.used.at {
             self.used = self.used.at(now, rules.weigh(self.running.charged), rules.half_life_ms());
@@ -135,7 +139,8 @@ impl RecentUsage {
     }
 }
 
-/// A user's fair-share score; the lowest is served first. `held` includes tasks that are assigned but not yet running.
+/// A user's fair-share score; the lowest is served first. `held` includes tasks that are assigned
+/// but not yet running.
 pub fn standing(lately: u64, held: Work, rules: TurnRules) -> u64 {
     lately.saturating_add(rules.weigh(held.charged).saturating_mul(AHEAD_MS))
 }
@@ -160,7 +165,9 @@ mod tests {
         recent.begin(Timestamp(1));
         recent.add(ComputeAmount { millicores: 500, gpus: 1 }, 3_600_000, rules);
         let at = |hours: u64| Timestamp(1 + hours * HOUR_MS);
-        for (hours, part) in [(0, 1.0), (1, 0.5_f64.powf(1.0 / 3.0)), (3, 0.5), (9, 0.125), (1_000, 0.0)] {
+        for (hours, part) in
+            [(0, 1.0), (1, 0.5_f64.powf(1.0 / 3.0)), (3, 0.5), (9, 0.125), (1_000, 0.0)]
+        {
             near(recent.lately(at(hours), rules), 16.5 * HOUR as f64 * part);
         }
     }
@@ -188,8 +195,10 @@ mod tests {
     #[test]
     fn nothing_overflows() {
         let running = ComputeAmount { millicores: u64::MAX, gpus: u64::MAX };
-        let mut recent =
-            RecentUsage { running: Work { charged: running, ..Work::default() }, ..RecentUsage::default() };
+        let mut recent = RecentUsage {
+            running: Work { charged: running, ..Work::default() },
+            ..RecentUsage::default()
+        };
         recent.add(recent.running.charged, u64::MAX, TurnRules::MOST);
         for ms in [0, 1, HOUR_MS, u64::MAX] {
             recent.advance(Timestamp(ms), TurnRules::MOST);

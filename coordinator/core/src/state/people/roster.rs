@@ -1,4 +1,5 @@
-//! The people who have signed in: which user id each name stands for, and whom an operator has removed.
+//! The people who have signed in: which user id each name stands for, and whom an operator has
+//! removed.
 
 use crate::state::access::{User, check_user_name};
 use crate::state::cluster::Cluster;
@@ -34,7 +35,8 @@ impl Cluster {
         name: &str,
         change: PersonChange,
     ) -> Reply {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         check_user_name(name)?;
         let known = self.roster.get(name).copied();
         if known.is_none() && self.roster.len() >= PEOPLE_MAX {
@@ -82,7 +84,10 @@ impl Cluster {
 
 /// Returns the error message for a request from a removed user.
 pub fn removed(name: &str) -> String {
-    format!("an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that back")
+    format!(
+        "an operator has removed `{name}` from the cluster; `lote person allow {name}` takes that \
+         back"
+    )
 }
 
 #[cfg(test)]

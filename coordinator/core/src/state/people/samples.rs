@@ -1,7 +1,8 @@
 //! The resources that each user had in use at every full minute of the last day, for charts.
 //!
-//! The first task start or end in a minute takes a sample of the state just before that change. The sample is therefore valid for every
-//! full minute since the previous sample, and nothing is written while nothing changes.
+//! The first task start or end in a minute takes a sample of the state just before that change. The
+//! sample is therefore valid for every full minute since the previous sample, and nothing is
+//! written while nothing changes.
 
 use super::recent::RecentUsage;
 use super::{ComputeAmount, Person};
@@ -13,7 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const KEPT_MINUTES: u32 = 24 * 60;
-/// Maximum number of users listed in one sample. The remaining, smallest users are summed up in `others`.
+/// Maximum number of users listed in one sample. The remaining, smallest users are summed up in
+/// `others`.
 const PEOPLE_MAX: usize = 15;
 const MINUTE_MS: u64 = 60_000;
 
@@ -33,7 +35,8 @@ pub struct Sample {
 
 impl Sample {
     fn of(minute: u32, people: &BTreeMap<Person, RecentUsage>) -> Sample {
-        let has = people.iter().filter(|(_, recent)| recent.running.amount != ComputeAmount::default());
+        let has =
+            people.iter().filter(|(_, recent)| recent.running.amount != ComputeAmount::default());
         let mut has: Vec<(&Person, ComputeAmount)> =
             has.map(|(person, recent)| (person, recent.running.amount)).collect();
         has.sort_by_key(|(person, work)| (Reverse((work.millicores, work.gpus)), *person));
@@ -44,7 +47,9 @@ impl Sample {
                 .into_iter()
                 .map(|(person, work)| (person.as_deref().map(str::to_owned), work))
                 .collect(),
-            others: rest.into_iter().fold(ComputeAmount::default(), |sum, (_, work)| sum.plus(work)),
+            others: rest
+                .into_iter()
+                .fold(ComputeAmount::default(), |sum, (_, work)| sum.plus(work)),
         }
     }
 
@@ -72,7 +77,8 @@ impl Samples {
         self.by_place.insert(sample.place(), Arc::new(sample));
     }
 
-    /// Takes a sample unless this minute already has one. Call this before the running resources change.
+    /// Takes a sample unless this minute already has one. Call this before the running resources
+    /// change.
     pub fn note(&mut self, now: Timestamp, people: &BTreeMap<Person, RecentUsage>) {
         let minute = minute(now);
         if self.last < Some(minute) {
@@ -84,7 +90,9 @@ impl Samples {
     /// Returns the latest sample if it has not been written yet, and marks it as written.
     pub fn take_new(&mut self) -> Option<&Sample> {
         let place = self.last? % KEPT_MINUTES;
-        std::mem::take(&mut self.is_new).then(|| self.by_place.get(&place).map(Arc::as_ref)).flatten()
+        std::mem::take(&mut self.is_new)
+            .then(|| self.by_place.get(&place).map(Arc::as_ref))
+            .flatten()
     }
 }
 
@@ -104,7 +112,8 @@ impl Cluster {
     /// Returns the account's usage history up to `now`.
     pub fn ran(&self, account: AccountId, now: Timestamp) -> UsageByMinute {
         let Some(account) = self.accounts.get(&account) else { return UsageByMinute::default() };
-        let known = account.samples.by_place.values().map(|sample| (sample.minute, Arc::clone(sample)));
+        let known =
+            account.samples.by_place.values().map(|sample| (sample.minute, Arc::clone(sample)));
         let mut known: BTreeMap<u32, Arc<Sample>> = known.collect();
         let present = Sample::of(minute(now).saturating_add(1), &account.people);
         known.insert(present.minute, Arc::new(present));
@@ -112,7 +121,8 @@ impl Cluster {
     }
 }
 
-/// The resources that users had in use, by minute. The entry for the next minute holds the current usage.
+/// The resources that users had in use, by minute. The entry for the next minute holds the current
+/// usage.
 #[derive(Debug, Default)]
 pub struct UsageByMinute(BTreeMap<u32, Arc<Sample>>);
 
@@ -138,7 +148,13 @@ mod tests {
     /// Each user's millicores at `minute`.
     fn at(w: &World, minute: u32) -> Option<Vec<(Option<String>, u64)>> {
         let ran = w.cluster.ran(ACCOUNT, w.now);
-        Some(ran.at(minute)?.people.iter().map(|(name, work)| (name.clone(), work.millicores)).collect())
+        Some(
+            ran.at(minute)?
+                .people
+                .iter()
+                .map(|(name, work)| (name.clone(), work.millicores))
+                .collect(),
+        )
     }
 
     #[test]

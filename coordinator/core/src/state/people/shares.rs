@@ -1,7 +1,8 @@
 //! Per-user limits: how much one user may hold at a time.
 //!
-//! A named limit that jobs request can have a per-user maximum besides its total. The limits `cores`, `memory` and `gpus` apply without a
-//! request: they cap the machine resources that a user's tasks hold.
+//! A named limit that jobs request can have a per-user maximum besides its total. The limits
+//! `cores`, `memory` and `gpus` apply without a request: they cap the machine resources that a
+//! user's tasks hold.
 
 use super::quotas::Quota;
 use super::{HeldResources, Work};
@@ -37,8 +38,14 @@ pub struct Share {
 
 impl Cluster {
     /// Sets the per-user maximum of a limit; `None` removes it.
-    pub(in crate::state) fn set_share(&mut self, step: &mut Step, name: &str, each: Option<u32>) -> Reply {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+    pub(in crate::state) fn set_share(
+        &mut self,
+        step: &mut Step,
+        name: &str,
+        each: Option<u32>,
+    ) -> Reply {
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         check_limit_name(name)?;
         let is_known = [CORES, GPUS].contains(&name)
             || (name == MEMORY && self.version() >= ClusterVersion::V11)
@@ -47,15 +54,20 @@ impl Cluster {
         match each {
             Some(_) if !is_known => {
                 return refuse(format!(
-                    "There is no limit `{name}`; `lote limit set {name} N` makes it. These are built in: {CORES}, {MEMORY}, {GPUS}, {}.",
+                    "There is no limit `{name}`; `lote limit set {name} N` makes it. These are \
+                     built in: {CORES}, {MEMORY}, {GPUS}, {}.",
                     Quota::ALL.map(Quota::name).join(", ")
                 ));
             }
             Some(each)
-                if let Some(most) =
-                    self.quota_named(name).and_then(Quota::by_default).filter(|most| each > *most) =>
+                if let Some(most) = self
+                    .quota_named(name)
+                    .and_then(Quota::by_default)
+                    .filter(|most| each > *most) =>
             {
-                return refuse(format!("`{name}` can be at most {most} for each person, not {each}."));
+                return refuse(format!(
+                    "`{name}` can be at most {most} for each person, not {each}."
+                ));
             }
             Some(_) if self.shares.len() >= SHARES_MAX && !self.shares.contains_key(name) => {
                 return refuse(format!("There are {SHARES_MAX} limits for each person already."));
@@ -78,7 +90,8 @@ impl Cluster {
         self.shares.iter().map(|(name, each)| (name.as_str(), *each))
     }
 
-    /// Returns the first per-user limit that a user who holds `held` would exceed with one more task of `job`, which needs `work`.
+    /// Returns the first per-user limit that a user who holds `held` would exceed with one more
+    /// task of `job`, which needs `work`.
     pub(in crate::state) fn share_beyond(
         &self,
         job: &Job,
@@ -100,7 +113,8 @@ impl Cluster {
         })
     }
 
-    /// How much of the built-in limit `name` is in `work`, in thousandths of a unit; 0 for all other limits.
+    /// How much of the built-in limit `name` is in `work`, in thousandths of a unit; 0 for all
+    /// other limits.
     pub(super) fn thousandths(&self, name: &str, work: Work) -> u64 {
         match name {
             CORES => work.amount.millicores,
@@ -115,7 +129,8 @@ impl Cluster {
         name == MEMORY && self.limits().all(|(known, ..)| known != MEMORY)
     }
 
-    /// Like `share_beyond`, for the job's owner with their current resources, and a task that takes `slots` slots on each of `nodes` nodes.
+    /// Like `share_beyond`, for the job's owner with their current resources, and a task that takes
+    /// `slots` slots on each of `nodes` nodes.
     pub(in crate::state) fn owner_lacks_share(
         &self,
         job: &Job,
@@ -129,7 +144,8 @@ impl Cluster {
         self.owner_exceeds(job, self.work_on(job, node, slots).times(nodes.into()))
     }
 
-    /// Returns the first limit that the job's owner would exceed with one more task that needs `work`.
+    /// Returns the first limit that the job's owner would exceed with one more task that needs
+    /// `work`.
     pub(in crate::state) fn owner_exceeds(&self, job: &Job, work: Work) -> Option<Share> {
         let people = &self.accounts.get(&job.record.account)?.people;
         let nothing = HeldResources::default();

@@ -29,7 +29,9 @@ impl Cluster {
     /// Sets the fair-share rules. Usage up to now is counted by the old rules.
     pub(in crate::state) fn set_turn_rules(&mut self, step: &mut Step, rules: TurnRules) -> Reply {
         let most = TurnRules::MOST;
-        if !(1..=most.half_life_hours).contains(&rules.half_life_hours) || rules.gpu_cores > most.gpu_cores {
+        if !(1..=most.half_life_hours).contains(&rules.half_life_hours)
+            || rules.gpu_cores > most.gpu_cores
+        {
             let why = format!(
                 "The half-life of use is 1 to {} hours, and a GPU counts as 0 to {} cores.",
                 most.half_life_hours, most.gpu_cores
@@ -39,9 +41,12 @@ impl Cluster {
         let now = self.meta.clock;
         let old = self.turn_rules;
         for (key, account) in &mut self.accounts {
-            // Skip users without usage: they have no stored row, so a restarted replica may not know them.
-            let known =
-                account.people.iter_mut().filter(|(_, recent)| recent.used() != DecayingUsage::default());
+            // Skip users without usage: they have no stored row, so a restarted replica may not
+            // know them.
+            let known = account
+                .people
+                .iter_mut()
+                .filter(|(_, recent)| recent.used() != DecayingUsage::default());
             for (person, recent) in known {
                 recent.advance(now, old);
                 if !std::mem::replace(&mut recent.is_changed, true) {
@@ -68,7 +73,8 @@ impl Cluster {
 
     /// The recent usage of an account's users, in fair-share order (lowest first).
     pub fn people(&self, account: AccountId, now: Timestamp) -> Vec<PersonUsage> {
-        let people = self.accounts.get(&account).into_iter().flat_map(|account| account.people.keys());
+        let people =
+            self.accounts.get(&account).into_iter().flat_map(|account| account.people.keys());
         let mut people: Vec<_> = people.map(|person| self.recently(account, person, now)).collect();
         people.sort_by_key(|recently| recently.standing);
         people
@@ -80,9 +86,12 @@ impl<'a> ReadyPool<'a> {
     /// The users who have jobs ready to start in this pool, each with those jobs in dispatch order.
     pub fn people(
         &self,
-    ) -> impl Iterator<Item = (&'a Person, impl Iterator<Item = ReadyJob> + use<'a>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a Person, impl Iterator<Item = ReadyJob> + use<'a>)> + use<'a>
+    {
         let queue: Option<&'a Queue> = self.queue();
-        queue.into_iter().flat_map(|queue| queue.people().map(move |person| (person, queue.jobs_of(person))))
+        queue
+            .into_iter()
+            .flat_map(|queue| queue.people().map(move |person| (person, queue.jobs_of(person))))
     }
 
     /// The resources that a user's tasks hold on nodes.
@@ -97,7 +106,8 @@ impl<'a> ReadyPool<'a> {
         self.cluster.recently(self.pool.account, person, now).used
     }
 
-    /// A user's fair-share score; the lowest goes first. `lately` is recent usage; `has` is held resources, with assignments in flight.
+    /// A user's fair-share score; the lowest goes first. `lately` is recent usage; `has` is held
+    /// resources, with assignments in flight.
     pub fn standing(&self, lately: u64, has: Work) -> u64 {
         standing(lately, has, self.cluster.turn_rules)
     }
@@ -112,15 +122,19 @@ impl<'a> ReadyPool<'a> {
         self.cluster.jobs.get(&job)?.request()
     }
 
-    /// The CPU and GPUs that one task of the job would hold in this pool, and the named limits that it would count against.
+    /// The CPU and GPUs that one task of the job would hold in this pool, and the named limits that
+    /// it would count against.
     pub fn work(&self, job: JobKey, slots: u16) -> (Work, &'a [String]) {
         let cluster = self.cluster;
         let node = cluster.pools.get(&self.pool.key).and_then(|pool| pool.nodes.first());
         let found = cluster.jobs.get(&job).zip(node.and_then(|node| cluster.nodes.get(*node)));
-        found.map_or(Default::default(), |(job, node)| (cluster.work_on(job, node, slots), job.limits()))
+        found.map_or(Default::default(), |(job, node)| {
+            (cluster.work_on(job, node, slots), job.limits())
+        })
     }
 
-    /// Whether the per-user limits allow one more task of the job, given that its owner already holds `held`.
+    /// Whether the per-user limits allow one more task of the job, given that its owner already
+    /// holds `held`.
     pub fn allows_share(&self, job: JobKey, work: Work, held: &HeldResources) -> bool {
         let job: Option<&Job> = self.cluster.jobs.get(&job).map(Box::as_ref);
         job.is_some_and(|job| self.cluster.share_beyond(job, work, held).is_none())

@@ -1,9 +1,11 @@
-//! Pools that are scaled by a formula (`autoscale.md` §1, §9): their settings, the formula's last result, and the samples taken of pools
-//! every half minute.
+//! Pools that are scaled by a formula (`autoscale.md` §1, §9): their settings, the formula's last
+//! result, and the samples taken of pools every half minute.
 //!
-//! The leader evaluates the formula and proposes the outcome ([`Action::PoolScaled`](crate::state::Action::PoolScaled)); the due time
-//! follows from the settings and the last run alone ([`ScalingRecord::due`]). The leader also takes the samples ([`Cluster::count_tasks`],
-//! [`Cluster::count_pools`]), since that may read more jobs than one command may. See `docs/development/decisions/0020`.
+//! The leader evaluates the formula and proposes the outcome
+//! ([`Action::PoolScaled`](crate::state::Action::PoolScaled)); the due time follows from the
+//! settings and the last run alone ([`ScalingRecord::due`]). The leader also takes the samples
+//! ([`Cluster::count_tasks`], [`Cluster::count_pools`]), since that may read more jobs than one
+//! command may. See `docs/development/decisions/0020`.
 
 use crate::autoscale::{Run, SAMPLE_EVERY_MS, Sampled, Samples, Targets};
 use crate::state::cluster::{Cluster, Event};
@@ -15,8 +17,8 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use crate::state::rows::PoolChange;
 use crate::state::step::Step;
 use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey, PoolState,
-    Span, Timestamp,
+    AccountId, AllocationState, DeallocationOption, JobKey, JobState, NodeState, PoolId, PoolKey,
+    PoolState, Span, Timestamp,
 };
 use lote_types::spec::AutoScale;
 use serde::{Deserialize, Serialize};
@@ -26,7 +28,8 @@ use std::ops::Bound;
 pub const INTERVAL_DEFAULT_MS: u64 = 15 * 60_000;
 pub const INTERVAL_LEAST_MS: u64 = 5 * 60_000;
 pub const INTERVAL_MOST_MS: u64 = 168 * 3_600_000;
-/// Delay before the first evaluation after autoscaling is enabled or its interval is set, in milliseconds.
+/// Delay before the first evaluation after autoscaling is enabled or its interval is set, in
+/// milliseconds.
 pub const FIRST_RUN_MS: u64 = 5_000;
 /// Minimum time between two changes of a pool's autoscale settings, in milliseconds.
 pub const CHANGE_EVERY_MS: u64 = 30_000;
@@ -44,7 +47,8 @@ const BLOCKS_SCALED: u32 = 48;
 /// Number of past half-hour blocks of samples that are kept for a pool without autoscaling.
 const BLOCKS_OTHER: u32 = 2;
 
-/// A requested change of the autoscale settings. An absent field keeps its value, or gets its default.
+/// A requested change of the autoscale settings. An absent field keeps its value, or gets its
+/// default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScalingChange {
     pub formula: Option<String>,
@@ -94,8 +98,8 @@ pub struct ScalingRecord {
 }
 
 impl ScalingRecord {
-    /// When to evaluate the formula next: soon after `since`, then at every interval counted from `since`. A single run makes up for all
-    /// missed runs.
+    /// When to evaluate the formula next: soon after `since`, then at every interval counted from
+    /// `since`. A single run makes up for all missed runs.
     pub fn due(&self) -> Option<Timestamp> {
         let interval_ms = self.settings.as_ref()?.interval_ms.max(1);
         let first = self.since.plus_ms(FIRST_RUN_MS);
@@ -181,8 +185,12 @@ impl Scaling {
         if settings.is_none() {
             return Scaling::default();
         }
-        let record =
-            ScalingRecord { settings, since: pool.modified, revision: pool.etag, ..ScalingRecord::default() };
+        let record = ScalingRecord {
+            settings,
+            since: pool.modified,
+            revision: pool.etag,
+            ..ScalingRecord::default()
+        };
         Scaling { record, samples: BTreeMap::new() }
     }
 
@@ -218,7 +226,8 @@ impl Scaling {
         block.push((at, counts));
         step.put(keys::pool_samples(pool.account, pool.key, number), block);
         let kept = if self.is_on() { BLOCKS_SCALED } else { BLOCKS_OTHER };
-        // Drop at most two blocks, so that a pool whose formula is removed loses its history gradually.
+        // Drop at most two blocks, so that a pool whose formula is removed loses its history
+        // gradually.
         for _ in 0..2 {
             let Some(oldest) = self.samples.first_entry() else { return };
             if oldest.key().saturating_add(kept) >= number {
@@ -240,14 +249,16 @@ fn check_change(pool: &PoolRecord, scaling: &ScalingRecord, now: Timestamp) -> R
     }
     let next = scaling.changed.map(|changed| changed.plus_ms(CHANGE_EVERY_MS));
     if let Some(next) = next.filter(|next| now < *next) {
-        let detail = format!("the settings were changed less than 30 seconds ago; try again at {next}");
+        let detail =
+            format!("the settings were changed less than 30 seconds ago; try again at {next}");
         return Err(Refusal::new(RefusalCode::TooManyEnableAutoScaleRequests).because(detail));
     }
     Ok(())
 }
 
 impl Cluster {
-    /// Refuses if a pool's autoscale settings may not be changed now. Runs before the new settings are validated (§1.2).
+    /// Refuses if a pool's autoscale settings may not be changed now. Runs before the new settings
+    /// are validated (§1.2).
     pub fn may_change_scaling(&self, pool: PoolKey, now: Timestamp) -> Result<(), Refusal> {
         let pool = self.pools.get(&pool).ok_or(RefusalCode::PoolNotFound)?;
         check_change(&pool.record, &pool.scaling.record, now)
@@ -305,13 +316,16 @@ impl Cluster {
     fn store_scaling(&mut self, step: &mut Step, id: &PoolId, version: Version) -> Outcome {
         self.meta.last_etag = version.etag;
         if let Some(pool) = self.store_pool(step, id).and_then(|key| self.pools.get(&key)) {
-            step.put(keys::pool_scaling(pool.record.account, pool.record.key), &pool.scaling.record);
+            step.put(
+                keys::pool_scaling(pool.record.account, pool.record.key),
+                &pool.scaling.record,
+            );
         }
         Outcome::Record(version)
     }
 
-    /// Records a formula's result, and resizes the pool if the result calls for a change (§1.4). No-op if no run is due or the settings
-    /// have changed since.
+    /// Records a formula's result, and resizes the pool if the result calls for a change (§1.4).
+    /// No-op if no run is due or the settings have changed since.
     pub(in crate::state) fn scaled_pool(
         &mut self,
         step: &mut Step,
@@ -351,7 +365,8 @@ impl Cluster {
         step.event(Event::PoolChanged(key));
         self.meta.last_etag = version.etag;
         if !is_steady {
-            // The new targets may need nodes that are still draining: cancel their removal. Surplus nodes are then selected again.
+            // The new targets may need nodes that are still draining: cancel their removal. Surplus
+            // nodes are then selected again.
             self.start_pool_cursor(step, key, Work::PoolKeepNodes);
         }
         step.pools.insert(key);
@@ -389,25 +404,30 @@ impl Cluster {
     /// Pools whose formula is to be evaluated now.
     pub fn scaling_due(&self, now: Timestamp) -> impl Iterator<Item = PoolKey> + use<'_> {
         let is_due = move |pool: &crate::state::index::Pool| {
-            pool.record.state == PoolState::Active && pool.scaling.record.due().is_some_and(|due| due <= now)
+            pool.record.state == PoolState::Active
+                && pool.scaling.record.due().is_some_and(|due| due <= now)
         };
         self.pools.iter().filter(move |(_, pool)| is_due(pool)).map(|(key, _)| *key)
     }
 
-    /// Adds the tasks of the next batch of jobs to `sums`. Returns the job to continue after, if more jobs remain.
+    /// Adds the tasks of the next batch of jobs to `sums`. Returns the job to continue after, if
+    /// more jobs remain.
     pub fn count_tasks(&self, after: Option<JobKey>, sums: &mut TaskSums) -> Option<JobKey> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
         for (key, job) in self.jobs.range((start, Bound::Unbounded)).take(JOBS_COUNTED_MAX) {
             last = Some(*key);
             let pools = self.accounts.get(&job.record.account).map(|account| &account.pools);
-            let Some(pool) = pools.and_then(|pools| pools.get(&job.record.spec.pool)) else { continue };
+            let Some(pool) = pools.and_then(|pools| pools.get(&job.record.spec.pool)) else {
+                continue;
+            };
             let sums = sums.0.entry(*pool).or_default();
             let number = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
             let counts = &job.record.counts;
             if job.record.state == JobState::Active {
                 let gangs = job.ready_gangs.iter().filter_map(|task| self.gangs.get(&task));
-                let more: u64 = gangs.map(|gang| u64::from(gang.record.instances.saturating_sub(1))).sum();
+                let more: u64 =
+                    gangs.map(|gang| u64::from(gang.record.instances.saturating_sub(1))).sum();
                 let waiting = job.dependencies.waiting() as u64;
                 let active = counts.active.saturating_sub(waiting).saturating_add(more);
                 sums.active = sums.active.saturating_add(number(active));
@@ -416,7 +436,9 @@ impl Cluster {
             sums.succeeded = sums.succeeded.saturating_add(number(counts.succeeded));
             sums.failed = sums.failed.saturating_add(number(counts.failed));
         }
-        last.filter(|last| self.jobs.range((Bound::Excluded(*last), Bound::Unbounded)).next().is_some())
+        last.filter(|last| {
+            self.jobs.range((Bound::Excluded(*last), Bound::Unbounded)).next().is_some()
+        })
     }
 
     /// The node counts of every active pool, combined with the task counts in `tasks`.

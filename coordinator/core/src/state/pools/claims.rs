@@ -1,7 +1,9 @@
-//! Claims: how much of a machine a task holds. A claim is computed from the job's spec, so none is stored.
+//! Claims: how much of a machine a task holds. A claim is computed from the job's spec, so none is
+//! stored.
 //!
-//! A task claims resources on its own node. For a multi-node task the subtasks hold the claims, because they stay on the nodes longest.
-//! Jobs created before cluster version 11 keep the rules of older releases until they end.
+//! A task claims resources on its own node. For a multi-node task the subtasks hold the claims,
+//! because they stay on the nodes longest. Jobs created before cluster version 11 keep the rules of
+//! older releases until they end.
 
 use super::resources::{Claim, TakenResources};
 use crate::state::cluster::Cluster;
@@ -10,7 +12,8 @@ use crate::state::keys;
 use crate::state::records::{SubtaskRecord, TaskRecord};
 use crate::state::step::Step;
 use lote_types::model::{
-    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey, is_gpu_type,
+    HostCapacity, HostKey, JobKey, Machine, NodeKey, PoolKey, Ranks, Resources, TaskKey,
+    is_gpu_type,
 };
 
 /// The rule for the size of one task's claim, which depends on the machine and the node.
@@ -28,7 +31,8 @@ impl ClaimSize {
         ClaimSize { least: ranks.part(&self.least, count), ..self }
     }
 
-    /// Computes the claim on a node with `node_slots` slots, whose machine has the total resources `has`.
+    /// Computes the claim on a node with `node_slots` slots, whose machine has the total resources
+    /// `has`.
     pub fn on(&self, has: &Resources, node_slots: u16) -> Resources {
         if self.is_whole_machine {
             return self.least.at_least(has);
@@ -39,7 +43,8 @@ impl ClaimSize {
 }
 
 impl Cluster {
-    /// Records the last job that reserves resources by the old rules; later jobs use the rules of cluster version 11.
+    /// Records the last job that reserves resources by the old rules; later jobs use the rules of
+    /// cluster version 11.
     pub(in crate::state) fn begin_new_claims(&mut self, step: &mut Step) {
         if self.supplies.last_released_job.is_none() {
             self.supplies.last_released_job = Some(self.meta.last_job);
@@ -52,7 +57,8 @@ impl Cluster {
         self.supplies.last_released_job.is_some_and(|last| job.record.key > last)
     }
 
-    /// Returns the rule for the size of a task's claim, which depends on the kind of pool; `None` if the task claims no resources.
+    /// Returns the rule for the size of a task's claim, which depends on the kind of pool; `None`
+    /// if the task claims no resources.
     pub(in crate::state) fn claim_size(
         &self,
         job: &Job,
@@ -62,10 +68,16 @@ impl Cluster {
     ) -> Option<ClaimSize> {
         let asked = job.request().map(|demand| self.wanted(demand, task));
         if !of_machines {
-            return asked.map(|least| ClaimSize { least, slots_as_cores: None, is_whole_machine: false });
+            return asked.map(|least| ClaimSize {
+                least,
+                slots_as_cores: None,
+                is_whole_machine: false,
+            });
         }
         Some(ClaimSize {
-            least: asked.unwrap_or_default().at_least(&Resources { cores: 1, ..Resources::default() }),
+            least: asked
+                .unwrap_or_default()
+                .at_least(&Resources { cores: 1, ..Resources::default() }),
             slots_as_cores: self.has_new_claims(job).then_some(needs),
             is_whole_machine: job.request().is_some_and(|demand| demand.is_exclusive),
         })
@@ -98,14 +110,23 @@ impl Cluster {
         Some(Claim { host: node.record.host, resources, limits: job.limits().to_vec() })
     }
 
-    /// The resources that a subtask holds. Named limits are excluded, because the parent task holds them.
+    /// The resources that a subtask holds. Named limits are excluded, because the parent task holds
+    /// them.
     pub(in crate::state) fn subtask_claim(&self, subtask: &SubtaskRecord) -> Option<Claim> {
-        let job = self.jobs.get(&subtask.job).filter(|job| subtask.is_open() && self.has_new_claims(job))?;
+        let job = self
+            .jobs
+            .get(&subtask.job)
+            .filter(|job| subtask.is_open() && self.has_new_claims(job))?;
         self.member_claim(job, subtask.task, self.nodes.get(subtask.node)?)
     }
 
     /// The resources that a multi-node task claims on one of its nodes.
-    pub(in crate::state) fn member_claim(&self, job: &Job, task: TaskKey, node: &Node) -> Option<Claim> {
+    pub(in crate::state) fn member_claim(
+        &self,
+        job: &Job,
+        task: TaskKey,
+        node: &Node,
+    ) -> Option<Claim> {
         let resources = match self.part_on(task, node.record.key) {
             Some(part) => part.resources,
             None => self.claimed_on(job, task, Needs::of(1), node)?,
@@ -113,7 +134,8 @@ impl Cluster {
         Some(Claim { host: node.record.host, resources, limits: Vec::new() })
     }
 
-    /// Reserves a task's resources when it is assigned to a node (`comes` is true), or releases them when it leaves.
+    /// Reserves a task's resources when it is assigned to a node (`comes` is true), or releases
+    /// them when it leaves.
     pub(in crate::state) fn shift_taken(
         &mut self,
         task: TaskKey,
@@ -121,7 +143,10 @@ impl Cluster {
         standing: Option<TaskIndexEntry>,
         comes: bool,
     ) {
-        self.shift_claim(standing.and_then(|standing| self.task_claim(task, job, &standing)), comes);
+        self.shift_claim(
+            standing.and_then(|standing| self.task_claim(task, job, &standing)),
+            comes,
+        );
     }
 
     pub(in crate::state) fn shift_claim(&mut self, claim: Option<Claim>, comes: bool) {
@@ -130,21 +155,27 @@ impl Cluster {
         if comes { self.supplies.taken.take(&claim) } else { self.supplies.taken.give_back(&claim) }
     }
 
-    /// If resources were released, wakes every pool whose tasks wait for resources, because pools share machines and limits.
+    /// If resources were released, wakes every pool whose tasks wait for resources, because pools
+    /// share machines and limits.
     pub(in crate::state) fn wake_planned_pools(&mut self, step: &mut Step) {
         if std::mem::take(&mut self.supplies.has_released) {
             step.dispatch.extend(self.planned_pools().map(|view| view.pool.key));
         }
     }
 
-    /// Records the machine that a host reports. If its size changed, recomputes the claims and fair-share charges, which depend on it.
+    /// Records the machine that a host reports. If its size changed, recomputes the claims and
+    /// fair-share charges, which depend on it.
     pub(in crate::state) fn change_machine(&mut self, host: HostKey, capacity: &HostCapacity) {
         let has_changed = self.supplies.machines.get(&host) != Machine::of(capacity).as_ref();
-        let nodes: Vec<_> = self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
-        self.recount(&nodes, Cluster::has_new_claims, |cluster| cluster.supplies.enter_host(host, capacity));
+        let nodes: Vec<_> =
+            self.nodes_on_host(host).filter(|_| has_changed).map(|node| node.key).collect();
+        self.recount(&nodes, Cluster::has_new_claims, |cluster| {
+            cluster.supplies.enter_host(host, capacity)
+        });
     }
 
-    /// Applies a change that affects these nodes, and recomputes the resource claims and fair-share charges of their jobs.
+    /// Applies a change that affects these nodes, and recomputes the resource claims and fair-share
+    /// charges of their jobs.
     pub(super) fn recount(
         &mut self,
         nodes: &[NodeKey],
@@ -154,8 +185,9 @@ impl Cluster {
         let mut tasks = Vec::new();
         let mut subtasks = Vec::new();
         for node in nodes.iter().filter_map(|node| self.nodes.get(*node)) {
-            let counts =
-                |task: &&TaskRecord| self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job));
+            let counts = |task: &&TaskRecord| {
+                self.jobs.get(&task.job).is_some_and(|job| is_affected(self, job))
+            };
             let held = node.held.iter().filter_map(|task| self.tasks.get(task)).filter(counts);
             tasks.extend(held.map(|task| (task.key, task.job, Some(TaskIndexEntry::of(task)))));
             subtasks.extend(node.subtasks.iter().filter_map(|key| self.subtasks.get(key)).cloned());
@@ -174,18 +206,26 @@ impl Cluster {
         count(self, true);
     }
 
-    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool knows its type, any GPU matches.
+    /// Whether the node's GPUs have the type that the job asks for. Where no machine of the pool
+    /// knows its type, any GPU matches.
     pub(in crate::state) fn has_gpu_type(&self, job: &Job, node: &Node) -> bool {
-        let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.as_deref()) else { return true };
+        let Some(wanted) = job.request().and_then(|demand| demand.gpu_type.as_deref()) else {
+            return true;
+        };
         match self.host(node.record.host).and_then(|host| host.capacity.gpu_type()) {
-            Some(name) if self.supplies.typed.contains(&node.record.host) => is_gpu_type(name, wanted),
+            Some(name) if self.supplies.typed.contains(&node.record.host) => {
+                is_gpu_type(name, wanted)
+            }
             _ => !self.knows_gpu_types(node.record.pool),
         }
     }
 
     /// Whether any machine of the pool knows the type of its GPUs.
     pub fn knows_gpu_types(&self, pool: PoolKey) -> bool {
-        self.supplies.typed.iter().any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
+        self.supplies
+            .typed
+            .iter()
+            .any(|host| self.nodes_on_host(*host).any(|node| node.pool == pool))
     }
 
     /// The claims on a node, each with the task that it belongs to.
@@ -199,18 +239,21 @@ impl Cluster {
                 Some((task, self.task_claim(task.key, task.job, &TaskIndexEntry::of(task))?))
             });
             let subtasks = node.subtasks.iter().filter_map(|key| self.subtasks.get(key));
-            tasks.chain(
-                subtasks.filter_map(|subtask| {
-                    Some((self.tasks.get(subtask.task)?, self.subtask_claim(subtask)?))
-                }),
-            )
+            tasks.chain(subtasks.filter_map(|subtask| {
+                Some((self.tasks.get(subtask.task)?, self.subtask_claim(subtask)?))
+            }))
         })
     }
 
     /// The claims on a host's machine: each with its task, and the resources that it holds there.
-    pub fn claims_on_machine(&self, host: HostKey) -> impl Iterator<Item = (&TaskRecord, Resources)> {
+    pub fn claims_on_machine(
+        &self,
+        host: HostKey,
+    ) -> impl Iterator<Item = (&TaskRecord, Resources)> {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
-        nodes.flat_map(|node| self.claims_on_node(node.key)).map(|(task, claim)| (task, claim.resources))
+        nodes
+            .flat_map(|node| self.claims_on_node(node.key))
+            .map(|(task, claim)| (task, claim.resources))
     }
 
     /// Recomputes the resources in use from the records, for comparison with the counters.

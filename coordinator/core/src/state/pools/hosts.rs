@@ -9,8 +9,8 @@ use crate::state::records::{HostRecord, HostState};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::step::Step;
 use lote_types::model::{
-    BootId, HostCapacity, HostCondition, HostKey, HostSurvey, Machine, MachineFault, MachineLoad, NodeKey,
-    SURVEY_PROTOCOL,
+    BootId, HostCapacity, HostCondition, HostKey, HostSurvey, Machine, MachineFault, MachineLoad,
+    NodeKey, SURVEY_PROTOCOL,
 };
 use lote_types::protocol::host::PROTOCOL_LABEL;
 
@@ -25,8 +25,8 @@ pub(in crate::state) struct Seen<'a> {
 }
 
 impl Cluster {
-    /// Handles a host that joined or reconnected. A new boot id means that its processes are gone: its attempts are requeued without
-    /// counting as retries, and its nodes restart.
+    /// Handles a host that joined or reconnected. A new boot id means that its processes are gone:
+    /// its attempts are requeued without counting as retries, and its nodes restart.
     pub(in crate::state) fn join_host(&mut self, step: &mut Step, seen: &Seen) -> Reply {
         let key = match self.peers.get(seen.peer) {
             Some(key) => *key,
@@ -56,12 +56,16 @@ impl Cluster {
         match self.hosts.get_mut(&key) {
             Some(host) => {
                 host.record = record;
-                // Clear the stored condition: the worker may run another build now, and will report its condition again.
+                // Clear the stored condition: the worker may run another build now, and will report
+                // its condition again.
                 if host.condition.take().is_some() {
                     step.delete(keys::host_condition(key));
                 }
-                // The survey stays if the worker can renew it, so that a job's machines meet at one port across a change of leader.
-                if seen.capacity.number(PROTOCOL_LABEL) < SURVEY_PROTOCOL && host.survey.take().is_some() {
+                // The survey stays if the worker can renew it, so that a job's machines meet at one
+                // port across a change of leader.
+                if seen.capacity.number(PROTOCOL_LABEL) < SURVEY_PROTOCOL
+                    && host.survey.take().is_some()
+                {
                     step.delete(keys::host_survey(key));
                 }
             }
@@ -96,7 +100,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Handles a host's expired lease: its tasks run elsewhere, and its nodes are unusable until it returns.
+    /// Handles a host's expired lease: its tasks run elsewhere, and its nodes are unusable until it
+    /// returns.
     pub(in crate::state) fn host_lost(&mut self, step: &mut Step, key: HostKey) -> Reply {
         if self.move_host(step, key, HostState::Unknown, HostState::Lost).is_err() {
             self.move_host(step, key, HostState::Joined, HostState::Lost)?;
@@ -110,7 +115,12 @@ impl Cluster {
     }
 
     /// Records the load of a host's machine.
-    pub(in crate::state) fn load_host(&mut self, step: &mut Step, key: HostKey, load: MachineLoad) -> Reply {
+    pub(in crate::state) fn load_host(
+        &mut self,
+        step: &mut Step,
+        key: HostKey,
+        load: MachineLoad,
+    ) -> Reply {
         let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         host.load = Some(load);
         step.put(keys::host_load(key), &load);
@@ -123,7 +133,8 @@ impl Cluster {
         host.load
     }
 
-    /// Records how a host enforces limits and which GPUs are faulty. Lost GPUs are subtracted from the machine's resources.
+    /// Records how a host enforces limits and which GPUs are faulty. Lost GPUs are subtracted from
+    /// the machine's resources.
     pub(in crate::state) fn note_host_condition(
         &mut self,
         step: &mut Step,
@@ -133,8 +144,8 @@ impl Cluster {
         let host = self.hosts.get_mut(&key).ok_or_else(|| Refusal::new(RefusalCode::Fenced))?;
         host.condition = Some(condition.clone());
         step.put(keys::host_condition(key), condition);
-        let machine =
-            Machine::of(&host.record.capacity).filter(|machine| machine.has.gpus != condition.usable_gpus);
+        let machine = Machine::of(&host.record.capacity)
+            .filter(|machine| machine.has.gpus != condition.usable_gpus);
         if machine.is_some() {
             host.record.capacity.set_gpus(condition.usable_gpus);
             self.save_capacity(step, key);
@@ -170,7 +181,8 @@ impl Cluster {
         step.event(Event::HostsChanged);
     }
 
-    /// The host's last survey, even if the host does not answer; `None` for the worker of a release.
+    /// The host's last survey, even if the host does not answer; `None` for the worker of a
+    /// release.
     pub fn host_survey(&self, key: HostKey) -> Option<&HostSurvey> {
         self.hosts.get(&key)?.survey.as_ref()
     }
@@ -183,12 +195,18 @@ impl Cluster {
 
     /// The host's last reported condition; `None` if it has not reported any or does not answer.
     pub fn host_condition(&self, key: HostKey) -> Option<&HostCondition> {
-        self.hosts.get(&key).filter(|host| host.record.state == HostState::Joined)?.condition.as_ref()
+        self.hosts
+            .get(&key)
+            .filter(|host| host.record.state == HostState::Joined)?
+            .condition
+            .as_ref()
     }
 
     /// Whether the host's worker speaks this version of the protocol, or a later one.
     pub fn host_speaks(&self, key: HostKey, protocol: u32) -> bool {
-        self.hosts.get(&key).is_some_and(|host| host.record.capacity.number(PROTOCOL_LABEL) >= protocol)
+        self.hosts
+            .get(&key)
+            .is_some_and(|host| host.record.capacity.number(PROTOCOL_LABEL) >= protocol)
     }
 
     fn move_host(

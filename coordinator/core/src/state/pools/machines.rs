@@ -1,7 +1,9 @@
-//! Per-machine pools: pools that keep one node on every machine as machines join and leave (`pools-and-nodes.md` §13).
+//! Per-machine pools: pools that keep one node on every machine as machines join and leave
+//! (`pools-and-nodes.md` §13).
 //!
-//! These nodes take no capacity from the nodes of other pools. Each has one slot per core of its machine, and each task on it claims at
-//! least one core of the machine, so that several per-machine pools never promise a core twice.
+//! These nodes take no capacity from the nodes of other pools. Each has one slot per core of its
+//! machine, and each task on it claims at least one core of the machine, so that several
+//! per-machine pools never promise a core twice.
 
 pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
@@ -15,7 +17,8 @@ use crate::state::rows::PoolChange;
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey, PoolState,
+    AllocationState, DeallocationOption, HostKey, IfCutOff, Machine, NodeKey, PoolId, PoolKey,
+    PoolState,
 };
 use std::collections::BTreeSet;
 
@@ -30,13 +33,16 @@ impl Cluster {
         self.pools.get(&pool).is_some_and(|pool| pool.record.spec.follows_machines)
     }
 
-    /// The hosts that should carry a node of a per-machine pool: one host per machine, preferring the host with the oldest node.
+    /// The hosts that should carry a node of a per-machine pool: one host per machine, preferring
+    /// the host with the oldest node.
     pub fn hosts_for(&self, pool: PoolKey) -> BTreeSet<HostKey> {
         let stays = |node: &&NodeRecord| node.leaving.is_none() || self.is_renewed(node.key);
         let by_age = || self.nodes_of(pool, None).filter(stays).map(|node| node.host);
         let there: BTreeSet<HostKey> = by_age().collect();
         let takes_nodes = |host: &&HostRecord| {
-            host.state == HostState::Joined && !self.is_draining(host.key) && !there.contains(&host.key)
+            host.state == HostState::Joined
+                && !self.is_draining(host.key)
+                && !there.contains(&host.key)
         };
         let mut machines = BTreeSet::new();
         let mut is_first = |host: &&HostRecord| {
@@ -44,7 +50,11 @@ impl Cluster {
             machines.insert(machine.unwrap_or_else(|| host.peer.clone()))
         };
         let there = by_age().filter_map(|host| self.host(host));
-        there.chain(self.hosts().filter(takes_nodes)).filter(&mut is_first).map(|host| host.key).collect()
+        there
+            .chain(self.hosts().filter(takes_nodes))
+            .filter(&mut is_first)
+            .map(|host| host.key)
+            .collect()
     }
 
     /// The number of nodes that a per-machine pool should have.
@@ -52,7 +62,8 @@ impl Cluster {
         u32::try_from(self.hosts_for(pool).len()).unwrap_or(u32::MAX)
     }
 
-    /// Whether a per-machine pool needs a resize: machines were added or removed, or its last resize ended below the target.
+    /// Whether a per-machine pool needs a resize: machines were added or removed, or its last
+    /// resize ended below the target.
     pub fn is_to_follow_machines(&self, key: PoolKey) -> bool {
         let Some(pool) = self.pools.get(&key) else { return false };
         let lacks = pool.record.allocation == AllocationState::Steady
@@ -62,7 +73,8 @@ impl Cluster {
             && (lacks || pool.record.spec.target_dedicated != self.machines_for(key))
     }
 
-    /// Resizes a per-machine pool to the number of machines. Refused as `Fenced` if it needs no resize.
+    /// Resizes a per-machine pool to the number of machines. Refused as `Fenced` if it needs no
+    /// resize.
     pub(in crate::state) fn follow_machines(&mut self, step: &mut Step, key: PoolKey) -> Reply {
         if !self.is_to_follow_machines(key) {
             return Err(RefusalCode::Fenced.into());
@@ -84,7 +96,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Turns a pool of one node into a per-machine pool. Refuses a pool that its owner has sized in another way.
+    /// Turns a pool of one node into a per-machine pool. Refuses a pool that its owner has sized in
+    /// another way.
     pub(in crate::state) fn spread_pool(&mut self, step: &mut Step, id: &PoolId) -> Reply {
         let pool = self.pool_to_change(step, id, &Condition::default())?;
         let key = pool.record.key;
@@ -120,10 +133,13 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Gives a node of a per-machine pool a slot for each core that its machine has gained. Slots never shrink: tasks may occupy them, and
-    /// the tasks' claims already keep to the machine's cores.
+    /// Gives a node of a per-machine pool a slot for each core that its machine has gained. Slots
+    /// never shrink: tasks may occupy them, and the tasks' claims already keep to the machine's
+    /// cores.
     pub(super) fn grow_to_machine(&mut self, step: &mut Step, key: NodeKey) {
-        let Some(node) = self.node(key).filter(|node| self.is_of_machines(node.pool)) else { return };
+        let Some(node) = self.node(key).filter(|node| self.is_of_machines(node.pool)) else {
+            return;
+        };
         let slots = self.slots_on(node.host);
         if slots > node.slots
             && self.version() >= ClusterVersion::V12
@@ -135,7 +151,8 @@ impl Cluster {
         }
     }
 
-    /// Number of slots (one per core) that a node gets on this host, in a pool with one node per machine.
+    /// Number of slots (one per core) that a node gets on this host, in a pool with one node per
+    /// machine.
     pub(in crate::state) fn slots_on(&self, host: HostKey) -> u16 {
         let offered = || self.host(host).map_or(1, |host| host.capacity.cores);
         let cores = self.machine_of(host).map_or_else(offered, |(has, _)| has.cores);

@@ -1,13 +1,17 @@
-//! Operations on single nodes (`pools-and-nodes.md` §8): disable or enable scheduling, reimage, reboot, deallocate and start.
+//! Operations on single nodes (`pools-and-nodes.md` §8): disable or enable scheduling, reimage,
+//! reboot, deallocate and start.
 //!
-//! A reimage works like a removal: the node's tasks end as the option says, then its host wipes it and reports that. A node with the same
-//! name and a new key then replaces it on the same host. So no state of the old node, least of all files and preparations, is mistaken for
-//! that of the new node, and hosts need not know about reimaging.
+//! A reimage works like a removal: the node's tasks end as the option says, then its host wipes it
+//! and reports that. A node with the same name and a new key then replaces it on the same host. So
+//! no state of the old node, least of all files and preparations, is mistaken for that of the new
+//! node, and hosts need not know about reimaging.
 //!
-//! A rebooted node keeps its identity and its files. When its tasks have ended, its host receives the order, ends any remaining processes,
-//! takes the pool's current start task, and reports that the reboot has begun.
+//! A rebooted node keeps its identity and its files. When its tasks have ended, its host receives
+//! the order, ends any remaining processes, takes the pool's current start task, and reports that
+//! the reboot has begun.
 //!
-//! A deallocated node is wiped as for a reimage. Its replacement has no host until a user starts it.
+//! A deallocated node is wiped as for a reimage. Its replacement has no host until a user starts
+//! it.
 
 use super::nodes::{strength, wants_revoke};
 use crate::state::cluster::{Cluster, Event};
@@ -25,16 +29,19 @@ use lote_types::model::{
 use lote_types::protocol::host::NodePhase;
 use serde::{Deserialize, Serialize};
 
-/// A node's progress in a reimage, reboot, preemption or deallocation. Add new variants only at the end.
+/// A node's progress in a reimage, reboot, preemption or deallocation. Add new variants only at the
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::state) enum NodeTransition {
     /// Reimage requested: the node's tasks end, then its host wipes it.
     Wiping,
     /// The node replaces a reimaged node, and its host has not reported on it yet.
     Returning,
-    /// Reboot requested: the node's tasks end, then its host reboots it. The request time `asked` identifies the request.
+    /// Reboot requested: the node's tasks end, then its host reboots it. The request time `asked`
+    /// identifies the request.
     Rebooting { asked: Timestamp },
-    /// The node is being preempted to make room for a dedicated node: its tasks end, then its host wipes it.
+    /// The node is being preempted to make room for a dedicated node: its tasks end, then its host
+    /// wipes it.
     Preempting,
     /// The node was preempted and waits for a host.
     Preempted,
@@ -51,10 +58,14 @@ pub(in crate::state) enum NodeTransition {
 impl NodeTransition {
     /// Whether the node has no host in this state. Its record may still name the previous host.
     pub fn has_no_host(self) -> bool {
-        matches!(self, NodeTransition::Preempted | NodeTransition::Deallocated | NodeTransition::Allocating)
+        matches!(
+            self,
+            NodeTransition::Preempted | NodeTransition::Deallocated | NodeTransition::Allocating
+        )
     }
 
-    /// Precedence of this request. If a node that still waits for its tasks gets two requests, the higher value wins.
+    /// Precedence of this request. If a node that still waits for its tasks gets two requests, the
+    /// higher value wins.
     fn reach(self) -> u8 {
         match self {
             NodeTransition::Rebooting { .. } => 0,
@@ -94,12 +105,15 @@ impl Cluster {
             NodeChange::Reboot(option) => {
                 self.renew(step, key, option, NodeTransition::Rebooting { asked: step.now })
             }
-            NodeChange::Deallocate(option) => self.renew(step, key, option, NodeTransition::Deallocating),
+            NodeChange::Deallocate(option) => {
+                self.renew(step, key, option, NodeTransition::Deallocating)
+            }
             NodeChange::Start => self.start_node(step, key),
         }
     }
 
-    /// Sets a node's scheduling state. Refuses if the node is already in that state or is leaving its pool.
+    /// Sets a node's scheduling state. Refuses if the node is already in that state or is leaving
+    /// its pool.
     fn set_scheduling(&mut self, step: &mut Step, key: NodeKey, to: SchedulingState) -> Reply {
         let node = self.nodes.get_mut(key).ok_or(RefusalCode::NodeNotFound)?;
         if node.is_leaving() {
@@ -127,7 +141,8 @@ impl Cluster {
 
     pub(in crate::state) fn enable_scheduling(&mut self, step: &mut Step, key: NodeKey) -> Reply {
         self.set_scheduling(step, key, SchedulingState::Enabled)?;
-        // Cancel the background operation that ends the node's attempts. Attempts that it has not reached keep running.
+        // Cancel the background operation that ends the node's attempts. Attempts that it has not
+        // reached keep running.
         let of_node = CursorKey::Node(key);
         if self.cursors.get(&of_node).is_some_and(|cursor| cursor.is_unscheduling()) {
             self.drop_cursor(step, of_node);
@@ -159,10 +174,15 @@ impl Cluster {
                 if earlier.reach() >= renewal.reach() {
                     renewal = earlier;
                 }
-                option =
-                    node.record.leaving.filter(|old| strength(*old) >= strength(option)).unwrap_or(option);
+                option = node
+                    .record
+                    .leaving
+                    .filter(|old| strength(*old) >= strength(option))
+                    .unwrap_or(option);
             }
-            Some(NodeTransition::Rebooting { .. }) => return Err(RefusalCode::NodeBeingRebooted.into()),
+            Some(NodeTransition::Rebooting { .. }) => {
+                return Err(RefusalCode::NodeBeingRebooted.into());
+            }
             Some(NodeTransition::Allocating | NodeTransition::Starting) => {
                 return Err(RefusalCode::NodeBeingStarted.into());
             }
@@ -180,11 +200,16 @@ impl Cluster {
         let is_reachable = host.is_some_and(|host| host.record.state == HostState::Joined);
         let refusal = match node.record.state {
             _ if node.is_leaving() => Some(RefusalCode::OperationNotValidOnNode),
-            NodeState::Idle | NodeState::Running | NodeState::Offline | NodeState::StartTaskFailed => None,
+            NodeState::Idle
+            | NodeState::Running
+            | NodeState::Offline
+            | NodeState::StartTaskFailed => None,
             NodeState::Unusable if is_reachable => None,
             NodeState::Unusable => Some(RefusalCode::NodeStateUnusable),
             NodeState::Creating => Some(RefusalCode::NodeBeingCreated),
-            NodeState::Starting | NodeState::WaitingForStartTask => Some(RefusalCode::NodeBeingStarted),
+            NodeState::Starting | NodeState::WaitingForStartTask => {
+                Some(RefusalCode::NodeBeingStarted)
+            }
             NodeState::Rebooting => Some(RefusalCode::NodeBeingRebooted),
             NodeState::Reimaging => Some(RefusalCode::NodeBeingReimaged),
             NodeState::Unknown
@@ -218,7 +243,12 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(in crate::state) fn set_renewal(&mut self, step: &mut Step, key: NodeKey, renewal: NodeTransition) {
+    pub(in crate::state) fn set_renewal(
+        &mut self,
+        step: &mut Step,
+        key: NodeKey,
+        renewal: NodeTransition,
+    ) {
         if let Some(node) = self.nodes.get_mut(key) {
             node.renewal = Some(renewal);
         }
@@ -227,7 +257,8 @@ impl Cluster {
         step.nodes.insert(key);
     }
 
-    /// Handles a host's report that it has begun to reboot the node. `asked` identifies the reboot request.
+    /// Handles a host's report that it has begun to reboot the node. `asked` identifies the reboot
+    /// request.
     pub(in crate::state) fn node_rebooted(
         &mut self,
         step: &mut Step,
@@ -257,7 +288,9 @@ impl Cluster {
 
     /// Whether a reboot of the node is pending.
     pub(in crate::state) fn is_rebooting(&self, key: NodeKey) -> bool {
-        self.nodes.get(key).is_some_and(|node| matches!(node.renewal, Some(NodeTransition::Rebooting { .. })))
+        self.nodes
+            .get(key)
+            .is_some_and(|node| matches!(node.renewal, Some(NodeTransition::Rebooting { .. })))
     }
 
     /// The order to send to the node's host, once the node has no tasks left to wait for.
@@ -274,7 +307,8 @@ impl Cluster {
         self.node_order(key) == Some(NodeOrder::Revoke)
     }
 
-    /// Clears a node's pending reimage, reboot or similar operation, because it has finished or the node will not return.
+    /// Clears a node's pending reimage, reboot or similar operation, because it has finished or the
+    /// node will not return.
     pub(in crate::state) fn forget_renewal(&mut self, step: &mut Step, key: NodeKey) {
         let found = self.nodes.get_mut(key).and_then(|node| node.renewal.take());
         if found.is_some() {
@@ -282,18 +316,23 @@ impl Cluster {
         }
     }
 
-    /// Creates the replacement for a wiped node, if it needs one. The replacement of a preempted node has no host, although its record
-    /// names the old node's host.
+    /// Creates the replacement for a wiped node, if it needs one. The replacement of a preempted
+    /// node has no host, although its record names the old node's host.
     pub(in crate::state) fn replace_node(&mut self, step: &mut Step, old: &Node) {
         let (renewal, state) = match old.renewal {
             Some(NodeTransition::Wiping) => (NodeTransition::Returning, NodeState::Reimaging),
             Some(NodeTransition::Preempting) => (NodeTransition::Preempted, NodeState::Preempted),
-            Some(NodeTransition::Deallocating) => (NodeTransition::Deallocated, NodeState::Deallocated),
+            Some(NodeTransition::Deallocating) => {
+                (NodeTransition::Deallocated, NodeState::Deallocated)
+            }
             _ => return,
         };
         let host = old.record.host;
         let is_wanted = (!self.is_draining(host) || self.is_in_maintenance(host))
-            && self.pools.get(&old.record.pool).is_some_and(|pool| pool.record.state == PoolState::Active);
+            && self
+                .pools
+                .get(&old.record.pool)
+                .is_some_and(|pool| pool.record.state == PoolState::Active);
         if !is_wanted {
             return;
         }
@@ -303,7 +342,11 @@ impl Cluster {
             && self.is_in_maintenance(host);
         let record = NodeRecord {
             key: self.meta.last_node,
-            scheduling: if is_kept_free { SchedulingState::Disabled } else { old.record.scheduling },
+            scheduling: if is_kept_free {
+                SchedulingState::Disabled
+            } else {
+                old.record.scheduling
+            },
             state,
             state_changed: step.now,
             phase: None,

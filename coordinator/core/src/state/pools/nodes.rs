@@ -1,4 +1,5 @@
-//! The node life cycle: creation on a host, status reports and removal (`pools-and-nodes.md` §6.2, §7).
+//! The node life cycle: creation on a host, status reports and removal
+//! (`pools-and-nodes.md` §6.2, §7).
 
 use super::node_changes::NodeTransition;
 use crate::scheduling::Catalogue;
@@ -12,8 +13,8 @@ use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::PoolChange;
 use crate::state::step::Step;
 use lote_types::model::{
-    AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey, PoolState,
-    SchedulingState, StartTaskInfo,
+    AllocationState, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
+    PoolState, SchedulingState, StartTaskInfo,
 };
 use lote_types::protocol::host::NodePhase;
 use std::collections::VecDeque;
@@ -52,7 +53,9 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
     let load = node.load;
     let node = &node.record;
     match renewal {
-        Some(NodeTransition::Preempting | NodeTransition::Preempted) => return NodeState::Preempted,
+        Some(NodeTransition::Preempting | NodeTransition::Preempted) => {
+            return NodeState::Preempted;
+        }
         Some(NodeTransition::Deallocated) => return NodeState::Deallocated,
         Some(NodeTransition::Allocating) => return NodeState::Starting,
         _ => {}
@@ -71,7 +74,9 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
     match (host, node.phase) {
         (HostState::Lost, _) => NodeState::Unusable,
         (HostState::Unknown, _) => NodeState::Unknown,
-        (HostState::Joined, None) if renewal == Some(NodeTransition::Starting) => NodeState::Starting,
+        (HostState::Joined, None) if renewal == Some(NodeTransition::Starting) => {
+            NodeState::Starting
+        }
         (HostState::Joined, None) if renewal.is_some() => NodeState::Reimaging,
         (HostState::Joined, None) => NodeState::Creating,
         (HostState::Joined, Some(NodePhase::Starting)) => NodeState::Starting,
@@ -79,20 +84,24 @@ pub(in crate::state) fn derive_state(node: &Node, host: HostState) -> NodeState 
         (HostState::Joined, Some(NodePhase::StartTaskFailed)) => NodeState::StartTaskFailed,
         (HostState::Joined, Some(NodePhase::Unusable)) => NodeState::Unusable,
         (HostState::Joined, Some(NodePhase::Ready)) if load.tasks() > 0 => NodeState::Running,
-        (HostState::Joined, Some(NodePhase::Ready)) if node.scheduling == SchedulingState::Disabled => {
+        (HostState::Joined, Some(NodePhase::Ready))
+            if node.scheduling == SchedulingState::Disabled =>
+        {
             NodeState::Offline
         }
         (HostState::Joined, Some(NodePhase::Ready)) => NodeState::Idle,
     }
 }
 
-/// Whether the host should give up the node now: the node is leaving and has no running tasks to wait for.
+/// Whether the host should give up the node now: the node is leaving and has no running tasks to
+/// wait for.
 pub(in crate::state) fn wants_revoke(node: &NodeRecord, load: NodeLoad) -> bool {
     node.leaving.is_some_and(|option| !waits(option) || load.tasks() == 0)
 }
 
 impl Cluster {
-    /// Creates a node of a pool on a host. No-op if the pool already has enough nodes of that kind or the host is unavailable.
+    /// Creates a node of a pool on a host. No-op if the pool already has enough nodes of that kind
+    /// or the host is unavailable.
     pub(in crate::state) fn grant_node(
         &mut self,
         step: &mut Step,
@@ -184,7 +193,8 @@ impl Cluster {
         key: NodeKey,
         option: DeallocationOption,
     ) -> Reply {
-        let node = self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+        let node =
+            self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let was_leaving = node.is_leaving();
         let is_weaker = node.record.leaving.is_some_and(|old| strength(old) >= strength(option));
         if was_leaving && is_weaker {
@@ -201,7 +211,11 @@ impl Cluster {
         // Removal cancels a pending reimage. A node without a host is removed immediately.
         let is_nowhere = self.has_no_host(key);
         self.forget_renewal(step, key);
-        self.end_attempts_of(step, key, if is_nowhere { NodeWork::Gone } else { NodeWork::Leaving });
+        self.end_attempts_of(
+            step,
+            key,
+            if is_nowhere { NodeWork::Gone } else { NodeWork::Leaving },
+        );
         Ok(Outcome::Done)
     }
 
@@ -222,7 +236,8 @@ impl Cluster {
         step.nodes.insert(key);
     }
 
-    /// Handles a node that its host has wiped, or whose host is gone for good. All attempts that it still held have ended.
+    /// Handles a node that its host has wiped, or whose host is gone for good. All attempts that it
+    /// still held have ended.
     pub(in crate::state) fn node_gone(&mut self, step: &mut Step, key: NodeKey) -> Reply {
         let node = self.nodes.get(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let is_unasked = match node.renewal {
@@ -289,7 +304,8 @@ impl Cluster {
         start_task: Option<&StartTaskInfo>,
         errors: &[NodeError],
     ) -> Reply {
-        let node = self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
+        let node =
+            self.nodes.get_mut(key).ok_or_else(|| Refusal::new(RefusalCode::NodeNotFound))?;
         let became_ready = phase == NodePhase::Ready && node.record.phase != Some(NodePhase::Ready);
         let was_broken = is_broken(node.record.phase, &node.record.errors);
         let broke = is_broken(Some(phase), errors) && !was_broken;
@@ -300,7 +316,8 @@ impl Cluster {
         node.record.start_task = start_task.cloned();
         node.record.errors = errors.to_vec();
         let pool = node.record.pool;
-        let returns = matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting));
+        let returns =
+            matches!(node.renewal, Some(NodeTransition::Returning | NodeTransition::Starting));
         step.node_rows.insert(key);
         step.nodes.insert(key);
         if returns {
@@ -315,7 +332,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Everything that a dispatcher needs about a node, in one lookup: a dispatcher checks thousands of nodes a second.
+    /// Everything that a dispatcher needs about a node, in one lookup: a dispatcher checks
+    /// thousands of nodes a second.
     pub fn carrier(&self, key: NodeKey) -> Option<DispatchNode<'_>> {
         let node = self.nodes.get(key)?;
         let accepts = self.accepts(node);
@@ -331,12 +349,16 @@ impl Cluster {
             && !self.cursors.contains_key(&CursorKey::Node(node.record.key))
     }
 
-    /// Recomputes the node state that the API shows, and continues a pending removal once no tasks delay it.
+    /// Recomputes the node state that the API shows, and continues a pending removal once no tasks
+    /// delay it.
     pub(in crate::state) fn settle_node(&mut self, step: &mut Step, key: NodeKey) {
         let Some(node) = self.nodes.get_mut(key) else { return };
-        let host = self.hosts.get(&node.record.host).map_or(HostState::Lost, |host| host.record.state);
-        if host == HostState::Lost && matches!(node.renewal, Some(NodeTransition::Rebooting { .. })) {
-            // The node's attempts have ended; cancel the reboot and treat the node like any other lost node.
+        let host =
+            self.hosts.get(&node.record.host).map_or(HostState::Lost, |host| host.record.state);
+        if host == HostState::Lost && matches!(node.renewal, Some(NodeTransition::Rebooting { .. }))
+        {
+            // The node's attempts have ended; cancel the reboot and treat the node like any other
+            // lost node.
             node.record.leaving = None;
             step.node_rows.insert(key);
             self.forget_renewal(step, key);
@@ -345,7 +367,8 @@ impl Cluster {
         let state = derive_state(node, host);
         let busy = self.cursors.contains_key(&CursorKey::Node(key));
         if wants_revoke(&node.record, node.load) && host == HostState::Lost && !busy {
-            // Treat the node as wiped, because a lost host cannot confirm the wipe. The host learns of the removal when it returns.
+            // Treat the node as wiped, because a lost host cannot confirm the wipe. The host learns
+            // of the removal when it returns.
             self.end_attempts_of(step, key, NodeWork::Gone);
             return;
         }
@@ -384,7 +407,8 @@ impl Cluster {
     }
 }
 
-/// Whether the node has failed so that its attempts cannot finish. A full disk alone does not count (`task-execution.md` §14).
+/// Whether the node has failed so that its attempts cannot finish. A full disk alone does not count
+/// (`task-execution.md` §14).
 pub(in crate::state) fn is_broken(phase: Option<NodePhase>, errors: &[NodeError]) -> bool {
     match phase {
         Some(NodePhase::Unusable) => {

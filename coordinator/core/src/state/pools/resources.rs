@@ -1,7 +1,9 @@
-//! Tracks the machine resources and cluster-wide limits that tasks hold, and decides whether one more task fits.
+//! Tracks the machine resources and cluster-wide limits that tasks hold, and decides whether one
+//! more task fits.
 //!
-//! A job declares once the resources that each of its tasks needs. A task holds them from its assignment to a node until its processes have
-//! ended, so neither a machine nor a limit is ever promised twice, whichever pools, nodes and hosts share it.
+//! A job declares once the resources that each of its tasks needs. A task holds them from its
+//! assignment to a node until its processes have ended, so neither a machine nor a limit is ever
+//! promised twice, whichever pools, nodes and hosts share it.
 
 use crate::state::INSTANCES_MAX;
 use crate::state::cluster::Cluster;
@@ -13,8 +15,8 @@ use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::tasks::wait_reason::WaitReason;
 use lote_types::model::{
-    AccountId, AttemptOutcome, Demand, Grant, HostCapacity, HostKey, JobId, JobKey, Machine, NodeKey,
-    Resources, TaskKey,
+    AccountId, AttemptOutcome, Demand, Grant, HostCapacity, HostKey, JobId, JobKey, Machine,
+    NodeKey, Resources, TaskKey,
 };
 use lote_types::spec::TaskSpec;
 use std::cmp::Reverse;
@@ -32,7 +34,8 @@ pub(in crate::state) fn check_limit_name(name: &str) -> Result<(), Refusal> {
     if !name.is_empty() && name.len() <= NAME_MAX && name.bytes().all(is_name) {
         return Ok(());
     }
-    let why = format!("`{name}` cannot name a limit: 1 to {NAME_MAX} letters, digits, - _ and . do.");
+    let why =
+        format!("`{name}` cannot name a limit: 1 to {NAME_MAX} letters, digits, - _ and . do.");
     Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
 }
 
@@ -98,7 +101,8 @@ pub(in crate::state) struct ResourceAccounting {
     grown: BTreeMap<TaskKey, u64>,
     /// The last job that was made before cluster version 11, once the cluster is at that version.
     pub last_released_job: Option<JobKey>,
-    /// The resources in use. This field and those below are derived from the records and not stored.
+    /// The resources in use. This field and those below are derived from the records and not
+    /// stored.
     pub taken: TakenResources,
     pub(super) machines: BTreeMap<HostKey, Machine>,
     by_machine: BTreeMap<String, BTreeSet<HostKey>>,
@@ -137,13 +141,15 @@ impl ResourceAccounting {
             }
         }
         if let Some(machine) = Machine::of(capacity) {
-            self.typed.extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
+            self.typed
+                .extend((machine.has.gpus > 0 && capacity.gpu_type().is_some()).then_some(host));
             self.by_machine.entry(machine.id.clone()).or_default().insert(host);
             self.machines.insert(host, machine);
         }
     }
 
-    /// All hosts on the same machine as `host`, including `host`. Empty if `host` does not report its machine.
+    /// All hosts on the same machine as `host`, including `host`. Empty if `host` does not report
+    /// its machine.
     pub fn hosts_of_machine(&self, host: HostKey) -> impl Iterator<Item = HostKey> {
         let hosts = self.machines.get(&host).and_then(|machine| self.by_machine.get(&machine.id));
         hosts.into_iter().flatten().copied()
@@ -154,14 +160,16 @@ impl ResourceAccounting {
         self.machines.get(&host).map(|machine| machine.has).unwrap_or_default()
     }
 
-    /// The resources reserved on a host's machine, plus `more`: reservations that are not yet recorded in the cluster state.
+    /// The resources reserved on a host's machine, plus `more`: reservations that are not yet
+    /// recorded in the cluster state.
     pub fn taken_on(&self, host: HostKey, more: &TakenResources) -> Resources {
         self.hosts_of_machine(host).fold(Resources::default(), |sum, host| {
             sum.plus(&self.taken.of_host(host)).plus(&more.of_host(host))
         })
     }
 
-    /// The total and the free resources of a host's machine. `more` holds reservations not yet recorded in the cluster state.
+    /// The total and the free resources of a host's machine. `more` holds reservations not yet
+    /// recorded in the cluster state.
     fn of_machine(&self, host: HostKey, more: &TakenResources) -> Option<(Resources, Resources)> {
         let has = self.machines.get(&host)?.has;
         Some((has, has.minus(&self.taken_on(host, more))))
@@ -183,7 +191,8 @@ pub(in crate::state) enum ResourceShortage {
     },
 }
 
-/// Ranks how nearly a task fits a node; greater is closer. Compares the kind of shortage, then the missing GPUs, cores and memory.
+/// Ranks how nearly a task fits a node; greater is closer. Compares the kind of shortage, then the
+/// missing GPUs, cores and memory.
 type Closeness = (u8, Reverse<(u32, u32, u64)>);
 
 impl Job {
@@ -206,14 +215,19 @@ impl Cluster {
         id: &JobId,
         request: &Demand,
     ) -> Reply {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         let key = self.job_takes_tasks(step, id)?;
         let Some(job) = self.jobs.get(&key) else { return Err(RefusalCode::JobNotFound.into()) };
         if !job.tasks.is_empty() || !job.arrays.is_empty() {
-            return refuse("What tasks ask for is said before the first of them is added.".to_owned());
+            return refuse(
+                "What tasks ask for is said before the first of them is added.".to_owned(),
+            );
         }
         let request = self.read_request(request)?;
-        let Some(job) = self.jobs.get_mut(&key) else { return Err(RefusalCode::JobNotFound.into()) };
+        let Some(job) = self.jobs.get_mut(&key) else {
+            return Err(RefusalCode::JobNotFound.into());
+        };
         job.record.spec_mut().request = Some(request);
         job.store(step, JobChange::Request);
         Ok(Outcome::Record(job.record.version))
@@ -221,15 +235,25 @@ impl Cluster {
 
     /// Validates a resource request and returns the normalised form that the job stores.
     pub fn read_request(&self, request: &Demand) -> Result<Box<Demand>, Refusal> {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
-        if let Some(missing) = request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name)) {
-            return refuse(format!("There is no limit `{missing}`; `lote limit set {missing} N` makes it."));
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+        if let Some(missing) =
+            request.limits.iter().find(|name| !self.supplies.limits.contains_key(*name))
+        {
+            return refuse(format!(
+                "There is no limit `{missing}`; `lote limit set {missing} N` makes it."
+            ));
         }
         if request.limits.len() > NAMED_MAX {
-            return refuse(format!("A job can name {NAMED_MAX} limits, not {}.", request.limits.len()));
+            return refuse(format!(
+                "A job can name {NAMED_MAX} limits, not {}.",
+                request.limits.len()
+            ));
         }
         let is_type = |name: &String| {
-            name.len() <= NAME_MAX && name.contains(char::is_alphanumeric) && !name.contains(char::is_control)
+            name.len() <= NAME_MAX
+                && name.contains(char::is_alphanumeric)
+                && !name.contains(char::is_control)
         };
         if let Some(name) =
             request.gpu_type.as_ref().filter(|name| !is_type(name) || request.resources.gpus == 0)
@@ -250,7 +274,8 @@ impl Cluster {
                 || !(1..=INSTANCES_MAX).contains(&ranks.machines_max)
             {
                 return refuse(format!(
-                    "A job that may be divided has 1 to {INSTANCES_MAX} machines, is not exclusive, and its memory does not grow."
+                    "A job that may be divided has 1 to {INSTANCES_MAX} machines, is not \
+                     exclusive, and its memory does not grow."
                 ));
             }
         }
@@ -262,12 +287,19 @@ impl Cluster {
     }
 
     /// Sets how many tasks of all jobs may hold the limit at a time; `None` removes the limit.
-    pub(in crate::state) fn set_limit(&mut self, step: &mut Step, name: &str, most: Option<u32>) -> Reply {
-        let refuse = |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
+    pub(in crate::state) fn set_limit(
+        &mut self,
+        step: &mut Step,
+        name: &str,
+        most: Option<u32>,
+    ) -> Reply {
+        let refuse =
+            |why: String| Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why));
         check_limit_name(name)?;
         match most {
             Some(_)
-                if self.supplies.limits.len() >= LIMITS_MAX && !self.supplies.limits.contains_key(name) =>
+                if self.supplies.limits.len() >= LIMITS_MAX
+                    && !self.supplies.limits.contains_key(name) =>
             {
                 return refuse(format!("There are {LIMITS_MAX} limits already."));
             }
@@ -286,15 +318,21 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The raised memory limit in MiB for retrying a task that ran out of memory; `None` if there is no such retry.
-    pub(in crate::state) fn grows_to(&self, task: TaskKey, outcome: &AttemptOutcome) -> Option<u64> {
+    /// The raised memory limit in MiB for retrying a task that ran out of memory; `None` if there
+    /// is no such retry.
+    pub(in crate::state) fn grows_to(
+        &self,
+        task: TaskKey,
+        outcome: &AttemptOutcome,
+    ) -> Option<u64> {
         let AttemptOutcome::OverMemory { limit_mib, .. } = outcome else { return None };
         self.next_memory(task, *limit_mib)
     }
 
     fn next_memory(&self, task: TaskKey, limit_mib: u64) -> Option<u64> {
         let job = self.jobs.get(&self.tasks.get(task)?.job)?;
-        // Never raise a multi-node task's memory: its other machines may still hold claims of the old size.
+        // Never raise a multi-node task's memory: its other machines may still hold claims of the
+        // old size.
         let grows = |demand: &&Demand| demand.memory_growth > 1 && !self.gangs.contains_key(&task);
         let growth = job.request().filter(grows)?.memory_growth;
         let pool = self.accounts.get(&job.record.account)?.pools.get(&job.record.spec.pool)?;
@@ -313,7 +351,12 @@ impl Cluster {
     }
 
     /// Forgets the increased memory of a removed task.
-    pub(in crate::state) fn forget_grown(&mut self, step: &mut Step, account: AccountId, task: TaskKey) {
+    pub(in crate::state) fn forget_grown(
+        &mut self,
+        step: &mut Step,
+        account: AccountId,
+        task: TaskKey,
+    ) {
         if self.supplies.grown.remove(&task).is_some() {
             step.delete(keys::task_memory(account, task));
         }
@@ -321,15 +364,20 @@ impl Cluster {
 
     pub(in crate::state) fn wanted(&self, request: &Demand, task: TaskKey) -> Resources {
         let memory_mib = self.supplies.grown.get(&task).copied();
-        Resources { memory_mib: memory_mib.unwrap_or(request.resources.memory_mib), ..request.resources }
+        Resources {
+            memory_mib: memory_mib.unwrap_or(request.resources.memory_mib),
+            ..request.resources
+        }
     }
 
-    /// Whether the task once exceeded its memory, and now gets more than the other tasks of its job.
+    /// Whether the task once exceeded its memory, and now gets more than the other tasks of its
+    /// job.
     pub(in crate::state) fn has_grown(&self, task: TaskKey) -> bool {
         self.supplies.grown.contains_key(&task)
     }
 
-    /// Why a task cannot start on a node that has enough slots. `more` holds reservations not yet recorded in the cluster state.
+    /// Why a task cannot start on a node that has enough slots. `more` holds reservations not yet
+    /// recorded in the cluster state.
     pub(in crate::state) fn lack(
         &self,
         job: &Job,
@@ -353,13 +401,15 @@ impl Cluster {
         }
     }
 
-    /// Returns a named limit's maximum if the limit is exhausted, counting `more` extra units as taken. `None` for a removed limit.
+    /// Returns a named limit's maximum if the limit is exhausted, counting `more` extra units as
+    /// taken. `None` for a removed limit.
     pub fn limit_reached(&self, name: &str, more: u32) -> Option<u32> {
         let most = self.supplies.limits.get(name).copied()?;
         (self.supplies.taken.of_limit(name).saturating_add(more) >= most).then_some(most)
     }
 
-    /// Explains why a task that needs `machines` machines cannot start although slots are free. Describes the node that fits best.
+    /// Explains why a task that needs `machines` machines cannot start although slots are free.
+    /// Describes the node that fits best.
     pub(in crate::state) fn explain_lack<'a>(
         &self,
         job: &Job,
@@ -380,7 +430,9 @@ impl Cluster {
                 Some(ResourceShortage::Limit { name, most }) => {
                     return Some(WaitReason::Limit { name, most });
                 }
-                Some(ResourceShortage::Unknown) => ((0, missing(&needs)), WaitReason::MachineUnknown),
+                Some(ResourceShortage::Unknown) => {
+                    ((0, missing(&needs)), WaitReason::MachineUnknown)
+                }
                 Some(ResourceShortage::Resources { has, .. }) if !needs.fit_in(&has) => {
                     ((1, missing(&has)), WaitReason::MachineTooSmall { needs, has })
                 }
@@ -399,17 +451,27 @@ impl Cluster {
             }
         }
         match machines {
-            2.. if large_enough >= machines => Some(WaitReason::MachinesBusy { needs: machines, with_room }),
-            2.. if large_enough > 0 => Some(WaitReason::TooFewNodes { needs: machines, nodes: large_enough }),
+            2.. if large_enough >= machines => {
+                Some(WaitReason::MachinesBusy { needs: machines, with_room })
+            }
+            2.. if large_enough > 0 => {
+                Some(WaitReason::TooFewNodes { needs: machines, nodes: large_enough })
+            }
             _ => best.map(|(_, reason)| reason),
         }
     }
 
-    /// Refuses a multi-instance task if its job has a resource request and was created before cluster version 11.
-    pub(in crate::state) fn check_request(&self, job: &Job, task: &TaskSpec) -> Result<(), Refusal> {
+    /// Refuses a multi-instance task if its job has a resource request and was created before
+    /// cluster version 11.
+    pub(in crate::state) fn check_request(
+        &self,
+        job: &Job,
+        task: &TaskSpec,
+    ) -> Result<(), Refusal> {
         match job.request() {
             Some(_) if task.multi_instance.is_some() && !self.has_new_claims(job) => {
-                let why = "Tasks of a job that asks for cores, memory, GPUs or limits cannot be multi-instance tasks.";
+                let why = "Tasks of a job that asks for cores, memory, GPUs or limits cannot be \
+                           multi-instance tasks.";
                 Err(Refusal::new(RefusalCode::InvalidPropertyValue).because(why))
             }
             _ => Ok(()),
@@ -426,9 +488,13 @@ impl Cluster {
         let part = node.and_then(|node| self.part_on(task, node));
         let mut resources = part.map_or_else(|| self.wanted(request, task), |part| part.resources);
         let node = node.and_then(|node| self.node(node));
-        if let Some(node) = node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool)) {
-            // The task gets all cores and GPUs. Its memory is limited only if it asked for an amount.
-            resources = resources.at_least(&Resources { memory_mib: 0, ..self.supplies.has(node.host) });
+        if let Some(node) =
+            node.filter(|node| request.is_exclusive && self.is_of_machines(node.pool))
+        {
+            // The task gets all cores and GPUs. Its memory is limited only if it asked for an
+            // amount.
+            resources =
+                resources.at_least(&Resources { memory_mib: 0, ..self.supplies.has(node.host) });
         }
         let has_more_to_come = self.next_memory(task, resources.memory_mib).is_some();
         Grant { resources, has_more_to_come }
@@ -490,9 +556,14 @@ mod tests {
         w.job("free", "p");
         let free = w.tasks("free", 6);
         assert_eq!(w.assign(node, &free).len(), 6);
-        // Terminating a task completes its record at once, but its processes hold the memory until they exit.
+        // Terminating a task completes its record at once, but its processes hold the memory until
+        // they exit.
         let first = w.record(tasks[0]).attempt_ref();
-        w.ok(Action::TaskTerminate { job: job_id("j"), task: task_id("t0"), condition: Default::default() });
+        w.ok(Action::TaskTerminate {
+            job: job_id("j"),
+            task: task_id("t0"),
+            condition: Default::default(),
+        });
         assert_eq!(w.assign(node, &tasks[2..]), []);
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.end(node, first, killed());
@@ -517,7 +588,11 @@ mod tests {
             w.end(
                 node,
                 attempt,
-                AttemptOutcome::OverMemory { exit_code: 137, used_mib: has + 1_000, limit_mib: has },
+                AttemptOutcome::OverMemory {
+                    exit_code: 137,
+                    used_mib: has + 1_000,
+                    limit_mib: has,
+                },
             );
         }
         let record = w.record(task);
@@ -536,8 +611,10 @@ mod tests {
         w.pool("p", 2, 4);
         let nodes = w.nodes("p");
         let licence = Demand { limits: vec!["arnold".to_owned()], ..Demand::default() };
-        let ask =
-            |job: &str| Action::JobRequest { job: job_id(job), request: Box::new(licence.clone().into()) };
+        let ask = |job: &str| Action::JobRequest {
+            job: job_id(job),
+            request: Box::new(licence.clone().into()),
+        };
         w.job("a", "p");
         assert!(w.act(ask("a")).unwrap_err().to_string().contains("lote limit set arnold"));
         let set = |most| Action::LimitSet { name: "arnold".to_owned(), most };
@@ -547,7 +624,10 @@ mod tests {
         let a = w.tasks("a", 2);
         let b = w.tasks("b", 2);
         assert_eq!((w.assign(nodes[0], &a).len(), w.assign(nodes[1], &b).len()), (2, 0));
-        assert_eq!(why(&w, b[0]), "it needs `arnold`, of which 2 may be in use and are (`lote limit list`)");
+        assert_eq!(
+            why(&w, b[0]),
+            "it needs `arnold`, of which 2 may be in use and are (`lote limit list`)"
+        );
         assert_eq!(w.cluster.limits().collect::<Vec<_>>(), [("arnold", 2, 2)]);
         w.ok(set(Some(3)));
         assert_eq!(w.assign(nodes[1], &b).len(), 1);

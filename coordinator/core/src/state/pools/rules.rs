@@ -1,4 +1,5 @@
-//! Applies a pool's rules (`lote pool set`): the default pool, and the time limit and memory that new jobs and tasks get.
+//! Applies a pool's rules (`lote pool set`): the default pool, and the time limit and memory that
+//! new jobs and tasks get.
 
 use crate::state::cluster::{Cluster, Event};
 use crate::state::command::{Condition, TaskAdd};
@@ -8,7 +9,9 @@ use crate::state::records::PoolRecord;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::PoolChange;
 use crate::state::step::Step;
-use lote_types::model::{AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints};
+use lote_types::model::{
+    AccountId, JobKey, PoolId, PoolKey, PoolRules, PoolState, Span, TaskConstraints,
+};
 use lote_types::spec::{JobSpec, PoolRulesPatch};
 use lote_types::words::duration;
 use std::sync::{Arc, LazyLock};
@@ -40,7 +43,8 @@ fn check_rules(rules: &PoolRules) -> Result<(), Refusal> {
     };
     if rules.preemptible_qos.len() > QOS_MAX || !rules.preemptible_qos.iter().all(is_name) {
         return Err(invalid(format!(
-            "A pool has at most {QOS_MAX} QOS names, each of 1 to {QOS_MAX} characters without spaces; `none` removes them."
+            "A pool has at most {QOS_MAX} QOS names, each of 1 to {QOS_MAX} characters without \
+             spaces; `none` removes them."
         )));
     }
 
@@ -66,8 +70,9 @@ impl Cluster {
         let key = record.key;
         let rules = record.spec.rules.patched(patch);
         check_rules(&rules)?;
-        let was_default =
-            self.pools(step.account, None).find(|pool| pool.spec.rules.is_default && pool.key != key);
+        let was_default = self
+            .pools(step.account, None)
+            .find(|pool| pool.spec.rules.is_default && pool.key != key);
         if let Some((other, old)) =
             was_default.filter(|_| rules.is_default).map(|pool| (pool.key, pool.spec.rules.clone()))
         {
@@ -93,7 +98,8 @@ impl Cluster {
         step.event(Event::PoolChanged(key));
     }
 
-    /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a user created.
+    /// The pool for jobs that name no pool: the operator's choice, or else the oldest pool that a
+    /// user created.
     pub fn default_pool(&self, account: AccountId) -> Option<&PoolRecord> {
         let pools = self.pools(account, None).filter(|pool| pool.state == PoolState::Active);
         pools.min_by_key(|pool| {
@@ -103,7 +109,8 @@ impl Cluster {
 
     pub(in crate::state) fn rules_of(&self, job: &Job) -> &PoolRules {
         static NONE: LazyLock<PoolRules> = LazyLock::new(PoolRules::default);
-        self.pool_by_id(job.record.account, &job.record.spec.pool).map_or(&NONE, |pool| &pool.spec.rules)
+        self.pool_by_id(job.record.account, &job.record.spec.pool)
+            .map_or(&NONE, |pool| &pool.spec.rules)
     }
 
     /// Refuses a new task whose time limit exceeds its pool's maximum.
@@ -112,7 +119,8 @@ impl Cluster {
         let limit = rules.time_limit(asked);
         rules.exceeded_by(limit).map_or(Ok(()), |max_ms| {
             Err(invalid(format!(
-                "The time limit is {}, and pool `{}` allows at most {}; ask for less, or ask an operator (`lote pool set`).",
+                "The time limit is {}, and pool `{}` allows at most {}; ask for less, or ask an \
+                 operator (`lote pool set`).",
                 duration(limit.as_limit_ms().unwrap_or(0)),
                 job.record.spec.pool,
                 duration(max_ms)
@@ -127,8 +135,9 @@ impl Cluster {
         TaskConstraints { max_wall_clock, ..task.constraints(&job.record.spec.constraints) }
     }
 
-    /// Applies the pool's default memory per core to a new job, unless the job requests memory or a whole machine. In a pool with an Azure
-    /// node size, the default applies only to jobs that request cores.
+    /// Applies the pool's default memory per core to a new job, unless the job requests memory or a
+    /// whole machine. In a pool with an Azure node size, the default applies only to jobs that
+    /// request cores.
     pub(in crate::state) fn give_default_memory(&self, account: AccountId, spec: &mut JobSpec) {
         let Some(pool) = self.pool_by_id(account, &spec.pool) else { return };
         let Some(per_core) = pool.spec.rules.memory_per_core_mib else { return };

@@ -1,9 +1,11 @@
-//! Successors: tasks that are prefetched to a full node of a per-machine pool, and take over the resources of a task that ends there.
+//! Successors: tasks that are prefetched to a full node of a per-machine pool, and take over the
+//! resources of a task that ends there.
 //!
-//! Without successors, every short task waits for a round trip to the leader before it starts. A node starts a task only when a slot is
-//! free, so successors are safe if any set of tasks that fills the slots also fits the machine. This holds for one-core tasks that
-//! have the machine to themselves, if none claims more than one slot's part of its memory. Successors count towards the machine's claims,
-//! but they block other tasks only until they are recalled.
+//! Without successors, every short task waits for a round trip to the leader before it starts. A
+//! node starts a task only when a slot is free, so successors are safe if any set of tasks that
+//! fills the slots also fits the machine. This holds for one-core tasks that have the machine to
+//! themselves, if none claims more than one slot's part of its memory. Successors count towards the
+//! machine's claims, but they block other tasks only until they are recalled.
 
 use super::resources::TakenResources;
 use crate::state::cluster::Cluster;
@@ -17,12 +19,18 @@ use std::cmp::Reverse;
 
 impl Cluster {
     /// Whether the task may be assigned to the node even if the machine has no room left.
-    pub(in crate::state) fn may_wait_on_node(&self, job: &Job, task: &TaskRecord, node: &Node) -> bool {
+    pub(in crate::state) fn may_wait_on_node(
+        &self,
+        job: &Job,
+        task: &TaskRecord,
+        node: &Node,
+    ) -> bool {
         let host = node.record.host;
         let Some(claim) = self.claim_of_one_slot(job, task, node) else { return false };
         let is_plain = self.has_new_claims(job)
             && job.limits().is_empty()
-            // Do not prefetch a run-once task: if the host is lost, the task would have to fail, because it might have started.
+            // Do not prefetch a run-once task: if the host is lost, the task would have to fail,
+            // because it might have started.
             && !job.record.spec.faults.runs_once
             && job.manager.is_none()
             && job.record.spec.preparation.is_none()
@@ -47,8 +55,9 @@ impl Cluster {
         fits.then_some(claim)
     }
 
-    /// What the node's tasks would claim if each took one slot. A larger task, or a task of another pool, makes the machine's real claims
-    /// exceed this sum. `own` is the successor's job with its claim; below cluster version 12, the node may hold no other job.
+    /// What the node's tasks would claim if each took one slot. A larger task, or a task of another
+    /// pool, makes the machine's real claims exceed this sum. `own` is the successor's job with its
+    /// claim; below cluster version 12, the node may hold no other job.
     fn sum_of_slot_claims(&self, node: &Node, own: (&Job, Resources)) -> Option<Resources> {
         let mut jobs: SmallVec<[(&Job, Resources); 4]> = SmallVec::from_slice(&[own]);
         let mut sum = Resources::default();
@@ -70,7 +79,8 @@ impl Cluster {
         Some(sum)
     }
 
-    /// The maximum resources that the tasks on a host's machine can use at one time. Prefetched tasks that wait for a slot do not count.
+    /// The maximum resources that the tasks on a host's machine can use at one time. Prefetched
+    /// tasks that wait for a slot do not count.
     pub fn peak_claims(&self, host: HostKey) -> Resources {
         let nodes = self.supplies.hosts_of_machine(host).flat_map(|host| self.nodes_on_host(host));
         nodes.fold(Resources::default(), |sum, node| {
@@ -86,9 +96,13 @@ impl Cluster {
         })
     }
 
-    /// The per-machine pools. They must recall their prefetched tasks when another job begins to wait for a machine.
+    /// The per-machine pools. They must recall their prefetched tasks when another job begins to
+    /// wait for a machine.
     pub(in crate::state) fn pools_of_machines(&self) -> impl Iterator<Item = PoolKey> {
-        self.pools.values().filter(|pool| pool.record.spec.follows_machines).map(|pool| pool.record.key)
+        self.pools
+            .values()
+            .filter(|pool| pool.record.spec.follows_machines)
+            .map(|pool| pool.record.key)
     }
 
     /// At most `max` of the jobs that wait for machines, in any pool.
@@ -101,7 +115,8 @@ impl Cluster {
 }
 
 impl ReadyPool<'_> {
-    /// Whether tasks like `task` may be prefetched to the node, assuming that their owner is assigned `count` more of them.
+    /// Whether tasks like `task` may be prefetched to the node, assuming that their owner is
+    /// assigned `count` more of them.
     pub fn takes_successors(&self, task: TaskKey, node: NodeKey, count: u16) -> bool {
         let cluster = self.cluster;
         let (Some(record), Some(found)) = (cluster.tasks.get(task), cluster.nodes.get(node)) else {

@@ -1,8 +1,9 @@
-//! The records of job preparation and job release tasks, together called *chores* (`task-execution.md` §11, §12).
+//! The records of job preparation and job release tasks, together called *chores*
+//! (`task-execution.md` §11, §12).
 
 use lote_types::model::{
-    AccountId, Attempt, AttemptRef, BootId, FailureInfo, JobKey, NodeKey, PoolId, TaskKey, TaskResult,
-    Timestamp,
+    AccountId, Attempt, AttemptRef, BootId, FailureInfo, JobKey, NodeKey, PoolId, TaskKey,
+    TaskResult, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +26,13 @@ pub enum ChorePlace {
     Completed {
         result: TaskResult,
     },
-    /// The node was lost or removed before the preparation or release task ended, so that task counts as not run.
+    /// The node was lost or removed before the preparation or release task ended, so that task
+    /// counts as not run.
     Gone,
 }
 
-/// A job's preparation or release on one node. Its key comes from the same sequence as task keys, so that hosts handle its attempts like
-/// those of tasks.
+/// A job's preparation or release on one node. Its key comes from the same sequence as task keys,
+/// so that hosts handle its attempts like those of tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChoreRecord {
     pub key: TaskKey,
@@ -67,7 +69,8 @@ impl ChoreRecord {
         !matches!(self.place, ChorePlace::Completed { .. } | ChorePlace::Gone)
     }
 
-    /// Whether the latest attempt of this preparation or release task was launched and has not ended.
+    /// Whether the latest attempt of this preparation or release task was launched and has not
+    /// ended.
     pub fn is_out(&self) -> bool {
         matches!(self.place, ChorePlace::Assigned | ChorePlace::Running)
     }

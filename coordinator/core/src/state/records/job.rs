@@ -8,7 +8,8 @@ use lote_types::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A job's task counts and required slots, by task state. The completed count is `succeeded` + `failed`.
+/// A job's task counts and required slots, by task state. The completed count is `succeeded` +
+/// `failed`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskCounts {
     pub active: u64,
@@ -33,7 +34,8 @@ pub struct JobRecord {
     pub created: Timestamp,
     pub state: JobState,
     pub state_changed: Timestamp,
-    /// The previous state and when the job entered it. Never a transitional state such as `Disabling` (spec §1.3).
+    /// The previous state and when the job entered it. Never a transitional state such as
+    /// `Disabling` (spec §1.3).
     pub previous_state: Option<(JobState, Timestamp)>,
     pub ended: Option<Timestamp>,
     pub terminate_reason: Option<String>,
@@ -45,9 +47,11 @@ pub struct JobRecord {
     pub preparations_removed: Option<NodeKey>,
     /// How to treat running tasks while the job is being disabled.
     pub disable_tasks: Option<DisableTasks>,
-    /// The deadline for receiving tasks: the first task of a job created with `terminatejob`, or the next batch of a partial job.
+    /// The deadline for receiving tasks: the first task of a job created with `terminatejob`, or
+    /// the next batch of a partial job.
     pub empty_grace_until: Option<Timestamp>,
-    /// The job's task counts. They are not stored in the job's row, but rebuilt from the tasks on load.
+    /// The job's task counts. They are not stored in the job's row, but rebuilt from the tasks on
+    /// load.
     #[serde(skip)]
     pub counts: TaskCounts,
 }

@@ -24,11 +24,13 @@ pub struct MemberRecord {
     pub name: String,
     /// The multiaddresses on which the member listens; empty if it only dials out.
     pub addresses: Vec<String>,
-    /// A coordinator's service endpoints; `None` for a worker, and until the coordinator has reported them.
+    /// A coordinator's service endpoints; `None` for a worker, and until the coordinator has
+    /// reported them.
     pub endpoints: Option<Endpoints>,
     /// A coordinator's Raft id. Never reused.
     pub member: Option<u64>,
-    /// A hash that identifies the machine on which the member was admitted; empty matches any machine.
+    /// A hash that identifies the machine on which the member was admitted; empty matches any
+    /// machine.
     pub machine: String,
     pub admitted: Timestamp,
     /// The join token that admitted the member; `None` if the operator admitted it directly.

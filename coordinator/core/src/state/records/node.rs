@@ -1,8 +1,8 @@
 //! The node record of the state machine.
 
 use lote_types::model::{
-    AccountId, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey, SchedulingState,
-    StartTaskInfo, TaskKey, Timestamp,
+    AccountId, DeallocationOption, HostKey, NodeError, NodeKey, NodeState, PoolKey,
+    SchedulingState, StartTaskInfo, TaskKey, Timestamp,
 };
 use lote_types::protocol::host::NodePhase;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,8 @@ pub struct NodeRecord {
     pub host: HostKey,
     pub dedicated: bool,
     pub slots: u16,
-    /// The state that the API shows. Derived on every change from `phase`, the host's state, the scheduling state and the node's load.
+    /// The state that the API shows. Derived on every change from `phase`, the host's state, the
+    /// scheduling state and the node's load.
     pub state: NodeState,
     pub state_changed: Timestamp,
     pub phase: Option<NodePhase>,

@@ -1,4 +1,5 @@
-//! The record of an attempt that was not its task's last. It stays on disk, for `lote inspect task`.
+//! The record of an attempt that was not its task's last. It stays on disk, for
+//! `lote inspect task`.
 
 use lote_types::model::{Attempt, RestartCause, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,8 @@ pub enum PastOutcome {
     HostLost,
     /// The attempt exceeded its memory limit.
     OverMemory { used_mib: u64, limit_mib: u64 },
-    /// The attempt was interrupted for this cause. Replaces `Killed` and `HostLost` from cluster version 11 on.
+    /// The attempt was interrupted for this cause. Replaces `Killed` and `HostLost` from cluster
+    /// version 11 on.
     Interrupted(RestartCause),
     /// The task could not start on the node, and was moved to another node.
     CannotStart { reason: String },

@@ -3,7 +3,8 @@
 use super::super::reply::Version;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AllocationState, DeallocationOption, PoolId, PoolKey, PoolState, ResizeError, Timestamp,
+    AccountId, AllocationState, DeallocationOption, PoolId, PoolKey, PoolState, ResizeError,
+    Timestamp,
 };
 use lote_types::spec::PoolSpec;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,8 @@
 //! The records of multi-node tasks, and of their subtasks, one per node (`task-execution.md` §13).
 
 use lote_types::model::{
-    AccountId, Attempt, AttemptRef, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, TaskState, Timestamp,
+    AccountId, Attempt, AttemptRef, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, TaskState,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ pub struct GangRecord {
 /// The state of a subtask's latest attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SubtaskPlace {
-    /// The subtask reserves its node, but is not launched until all of the task's nodes are prepared.
+    /// The subtask reserves its node, but is not launched until all of the task's nodes are
+    /// prepared.
     Held,
     /// Launched, and not yet reported as started.
     Assigned,
@@ -30,8 +32,9 @@ pub enum SubtaskPlace {
     Ended,
 }
 
-/// One node's part of a multi-node task. Its key comes from the same sequence as task keys, so that hosts handle its attempts like those
-/// of tasks. The key stays the same over all attempts; the attempt number is the task's.
+/// One node's part of a multi-node task. Its key comes from the same sequence as task keys, so that
+/// hosts handle its attempts like those of tasks. The key stays the same over all attempts; the
+/// attempt number is the task's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubtaskRecord {
     pub key: TaskKey,
@@ -81,7 +84,8 @@ impl SubtaskRecord {
         (self.state() == TaskState::Completed).then_some(result)
     }
 
-    /// Sets the subtask's internal state. Updates the transition times only if the state that the API shows changes.
+    /// Sets the subtask's internal state. Updates the transition times only if the state that the
+    /// API shows changes.
     pub(in crate::state) fn move_to(&mut self, place: SubtaskPlace, now: Timestamp) {
         let old = self.state();
         self.place = place;

@@ -16,7 +16,8 @@ pub enum TaskPlace {
     Waiting {
         until: Timestamp,
     },
-    /// Assigned to a node, and not yet reported as started. Shown and counted as `active`, but counts towards `maxParallelTasks`.
+    /// Assigned to a node, and not yet reported as started. Shown and counted as `active`, but
+    /// counts towards `maxParallelTasks`.
     Assigned {
         node: NodeKey,
         at: Timestamp,
@@ -30,15 +31,16 @@ pub enum TaskPlace {
     },
     /// Waits until its dependencies are satisfied.
     Dependent,
-    /// Assigned to a node that runs the job's preparation first, and not yet reported as started. `launched`: the preparation has ended
-    /// and the attempt was sent.
+    /// Assigned to a node that runs the job's preparation first, and not yet reported as started.
+    /// `launched`: the preparation has ended and the attempt was sent.
     Preparing {
         node: NodeKey,
         at: Timestamp,
         launched: bool,
     },
-    /// Assigned to several nodes, which run its coordination command; `node` is the primary. `launched`: the command has returned on all
-    /// nodes, and the task's own command was sent to the primary. Shown as `running`.
+    /// Assigned to several nodes, which run its coordination command; `node` is the primary.
+    /// `launched`: the command has returned on all nodes, and the task's own command was sent to
+    /// the primary. Shown as `running`.
     Coordinating {
         node: NodeKey,
         launched: bool,
@@ -60,22 +62,25 @@ impl TaskPlace {
     }
 }
 
-/// Why the coordinator awaits the end of the latest attempt (number [`TaskRecord::attempt`], on [`TaskRecord::last_node`]).
+/// Why the coordinator awaits the end of the latest attempt (number [`TaskRecord::attempt`], on
+/// [`TaskRecord::last_node`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ending {
     /// The node was asked to return the attempt. If the attempt has started, it may finish.
     Recall,
-    /// The node was asked to end the attempt; then the task is requeued. Counts in `requeue_count` if the attempt had started.
+    /// The node was asked to end the attempt; then the task is requeued. Counts in `requeue_count`
+    /// if the attempt had started.
     Requeue,
     /// Like `Requeue`, but does not increase `requeue_count`, because no user requested it.
     Recover,
-    /// The task is completed (or even reactivated), but the node has not confirmed that its processes are gone. Until then the task gets
-    /// no new attempt.
+    /// The task is completed (or even reactivated), but the node has not confirmed that its
+    /// processes are gone. Until then the task gets no new attempt.
     Closed,
-    /// The host's lease expired, so the task may run elsewhere. If the host returns with a result before the task is assigned again, that
-    /// result is accepted (`task-execution.md` §15.6).
+    /// The host's lease expired, so the task may run elsewhere. If the host returns with a result
+    /// before the task is assigned again, that result is accepted (`task-execution.md` §15.6).
     Lost,
-    /// Like `Requeue`, but the task runs again even if it succeeds: a user requeued this very task. Since cluster version 10.
+    /// Like `Requeue`, but the task runs again even if it succeeds: a user requeued this very task.
+    /// Since cluster version 10.
     Again,
 }
 
@@ -108,7 +113,8 @@ pub struct TaskRecord {
     pub failure: Option<Box<FailureInfo>>,
     /// Why the coordinator waits for the latest attempt to end; `None` if it does not wait.
     pub ending: Option<Ending>,
-    /// The node that the task's `affinityId` named when the task was added. It is only a preference.
+    /// The node that the task's `affinityId` named when the task was added. It is only a
+    /// preference.
     pub affinity: Option<NodeKey>,
 }
 
@@ -159,8 +165,9 @@ impl TaskRecord {
         AttemptRef { task: self.key, attempt: self.attempt }
     }
 
-    /// The node that holds the latest attempt: the attempt was launched there, and its end is not confirmed. An attempt that waits for a
-    /// preparation, or for the coordination of its nodes, is not launched yet.
+    /// The node that holds the latest attempt: the attempt was launched there, and its end is not
+    /// confirmed. An attempt that waits for a preparation, or for the coordination of its nodes, is
+    /// not launched yet.
     pub fn held_by(&self) -> Option<NodeKey> {
         match self.place {
             TaskPlace::Assigned { node, .. }
@@ -177,15 +184,17 @@ impl TaskRecord {
         if self.retry_count > 0 { self.last_node } else { self.affinity }
     }
 
-    /// Sets `last_retry` to the retry's start time; until the retry starts, it holds the time at which the retry is due. A later start for
-    /// another reason, such as a requeue, leaves it unchanged.
+    /// Sets `last_retry` to the retry's start time; until the retry starts, it holds the time at
+    /// which the retry is due. A later start for another reason, such as a requeue, leaves it
+    /// unchanged.
     pub(in crate::state) fn note_retry(&mut self, started_before: Option<Timestamp>) {
         if self.last_retry > started_before && self.started >= self.last_retry {
             self.last_retry = self.started;
         }
     }
 
-    /// Sets the task's internal state. Updates the transition times only if the state that the API shows changes.
+    /// Sets the task's internal state. Updates the transition times only if the state that the API
+    /// shows changes.
     pub(in crate::state) fn move_to(&mut self, place: TaskPlace, now: Timestamp) {
         let old = self.state();
         self.place = place;
@@ -195,10 +204,12 @@ impl TaskRecord {
         }
     }
 
-    /// Records that the latest attempt started at `began`, when its start is reported together with its end.
+    /// Records that the latest attempt started at `began`, when its start is reported together with
+    /// its end.
     pub(in crate::state) fn pass_through_running(&mut self, began: Option<Timestamp>) {
         if let (Some(began), Some(node)) = (began, self.last_node) {
-            // Keep a multi-node task's start time: the task started when its coordination command did.
+            // Keep a multi-node task's start time: the task started when its coordination command
+            // did.
             let began_before = matches!(self.place, TaskPlace::Coordinating { .. });
             self.move_to(TaskPlace::Running { node }, began);
             if !began_before {

@@ -1,10 +1,12 @@
 //! Chores: the preparation and release tasks of jobs on nodes (`task-execution.md` §11, §12).
 //!
-//! A chore is bound to its node and takes no slot. As for a task, reports with an outdated attempt number are ignored. A job's
-//! preparation begins on a node when the job's first task is assigned to that node. That task is *preparing*, holds its slots, and
-//! is sent to the host when the preparation has succeeded. If the preparation fails permanently, the job may no longer use the node
-//! and its tasks there are requeued. After a successful preparation a release task is pending (*owed*); it is launched once the job
-//! and its tasks have ended. The job is completed or removed once no release task is pending or unfinished.
+//! A chore is bound to its node and takes no slot. As for a task, reports with an outdated attempt
+//! number are ignored. A job's preparation begins on a node when the job's first task is assigned
+//! to that node. That task is *preparing*, holds its slots, and is sent to the host when the
+//! preparation has succeeded. If the preparation fails permanently, the job may no longer use the
+//! node and its tasks there are requeued. After a successful preparation a release task is pending
+//! (*owed*); it is launched once the job and its tasks have ended. The job is completed or removed
+//! once no release task is pending or unfinished.
 
 use super::ends::backoff_ms;
 use crate::state::cluster::{Cluster, Event, LoadError};
@@ -18,7 +20,8 @@ use crate::state::step::Step;
 use crate::state::tasks::task_events::TaskEventKind;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    Attempt, AttemptOutcome, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp, may_retry,
+    Attempt, AttemptOutcome, FailureInfo, JobKey, NodeKey, TaskKey, TaskResult, Timestamp,
+    may_retry,
 };
 use lote_types::protocol::host::{AttemptReport, KillReason, TaskDirectory};
 use std::ops::Bound;
@@ -50,9 +53,11 @@ impl Cluster {
         let Some(chore) = chore.and_then(|key| self.chores.get(key)) else {
             return PreparationStatus::Needed { waits };
         };
-        // Check that neither the host nor the node has restarted since the preparation was assigned.
-        let same_boot = self.hosts.get(&node.record.host).is_some_and(|host| host.record.boot == chore.boot)
-            && node.record.booted.is_none_or(|booted| booted <= chore.given);
+        // Check that neither the host nor the node has restarted since the preparation was
+        // assigned.
+        let same_boot =
+            self.hosts.get(&node.record.host).is_some_and(|host| host.record.boot == chore.boot)
+                && node.record.booted.is_none_or(|booted| booted <= chore.given);
         match chore.place {
             ChorePlace::Gone => PreparationStatus::Needed { waits },
             _ if chore.is_open() && waits => PreparationStatus::Underway,
@@ -64,12 +69,15 @@ impl Cluster {
             ChorePlace::Completed { result: TaskResult::Failure } if !same_boot => {
                 PreparationStatus::Needed { waits }
             }
-            ChorePlace::Completed { result: TaskResult::Failure } if waits => PreparationStatus::Barred,
+            ChorePlace::Completed { result: TaskResult::Failure } if waits => {
+                PreparationStatus::Barred
+            }
             _ => PreparationStatus::Ready,
         }
     }
 
-    /// Launches the next attempt of a job's preparation or release task (chore), with its retry count reset. Creates the chore if needed.
+    /// Launches the next attempt of a job's preparation or release task (chore), with its retry
+    /// count reset. Creates the chore if needed.
     pub(in crate::state) fn give_chore(
         &mut self,
         step: &mut Step,
@@ -88,15 +96,19 @@ impl Cluster {
     ) {
         let known = self.jobs.get(&job).and_then(|job| job.chores.get(&(kind, node))).copied();
         let Some(place) = self.nodes.get(node) else { return };
-        let Some(boot) = self.hosts.get(&place.record.host).map(|host| host.record.boot) else { return };
-        let Some(pool) = self.pools.get(&place.record.pool).map(|pool| pool.record.id.clone()) else {
+        let Some(boot) = self.hosts.get(&place.record.host).map(|host| host.record.boot) else {
+            return;
+        };
+        let Some(pool) = self.pools.get(&place.record.pool).map(|pool| pool.record.id.clone())
+        else {
             return;
         };
         let account = place.record.account;
         let node_id = place.record.id.clone();
         let earlier = known.and_then(|key| self.chores.get(&key));
         let attempt = earlier.map_or(Attempt(0), |chore| chore.attempt);
-        // If earlier tasks on this node need a release task, it must still run, even if the repeated preparation fails.
+        // If earlier tasks on this node need a release task, it must still run, even if the
+        // repeated preparation fails.
         let owes_release =
             self.version() >= ClusterVersion::V9 && earlier.is_some_and(|chore| chore.owes_release);
         let key = known.unwrap_or_else(|| {
@@ -138,7 +150,12 @@ impl Cluster {
         step.nodes.insert(node);
     }
 
-    fn change_chore(&mut self, step: &mut Step, key: TaskKey, change: impl FnOnce(&mut ChoreRecord)) {
+    fn change_chore(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        change: impl FnOnce(&mut ChoreRecord),
+    ) {
         let Some(mut record) = self.chores.get(&key).cloned() else { return };
         let was_started = record.started.is_some();
         change(&mut record);
@@ -182,14 +199,16 @@ impl Cluster {
     /// Loads a stored preparation or release task (chore) into memory.
     pub(in crate::state) fn load_chore(&mut self, record: ChoreRecord) -> Result<(), LoadError> {
         if !self.jobs.contains_key(&record.job) {
-            let what = format!("chore {} belongs to job {}, which is missing", record.key, record.job);
+            let what =
+                format!("chore {} belongs to job {}, which is missing", record.key, record.job);
             return Err(LoadError::Inconsistent(what));
         }
         self.enter_chore(record);
         Ok(())
     }
 
-    /// Applies a node's report to a preparation or release task (chore). The caller has checked that the attempt is current.
+    /// Applies a node's report to a preparation or release task (chore). The caller has checked
+    /// that the attempt is current.
     pub(super) fn report_chore(&mut self, step: &mut Step, report: &AttemptReport) {
         let Some(chore) = self.chores.get(&report.attempt.task) else { return };
         let key = chore.key;
@@ -205,8 +224,11 @@ impl Cluster {
         };
         self.change_chore(step, key, |chore| chore.started = started);
         match &end.outcome {
-            AttemptOutcome::Exited { exit_code: 0, .. } => self.complete_chore(step, key, Some(0), None),
-            AttemptOutcome::Exited { exit_code, .. } | AttemptOutcome::OverMemory { exit_code, .. } => {
+            AttemptOutcome::Exited { exit_code: 0, .. } => {
+                self.complete_chore(step, key, Some(0), None)
+            }
+            AttemptOutcome::Exited { exit_code, .. }
+            | AttemptOutcome::OverMemory { exit_code, .. } => {
                 self.chore_failed(step, key, *exit_code)
             }
             AttemptOutcome::SetupFailed(failure) => self.chore_failed(step, key, failure.exit_code),
@@ -229,14 +251,22 @@ impl Cluster {
 
     fn chore_failed(&mut self, step: &mut Step, key: TaskKey, exit_code: i32) {
         let Some(chore) = self.chores.get(&key) else { return };
-        let preparation = self.jobs.get(&chore.job).and_then(|job| job.record.spec.preparation.as_deref());
+        let preparation =
+            self.jobs.get(&chore.job).and_then(|job| job.record.spec.preparation.as_deref());
         let retries = match chore.kind {
-            ChoreKind::Preparation => preparation.map_or(0, |task| task.constraints.max_retry_count),
+            ChoreKind::Preparation => {
+                preparation.map_or(0, |task| task.constraints.max_retry_count)
+            }
             ChoreKind::Release => 0,
         };
         let retry = chore.retry_count.saturating_add(1);
         if !may_retry(retries, chore.retry_count) {
-            self.complete_chore(step, key, Some(exit_code), Some(FailureInfo::exit_code(exit_code)));
+            self.complete_chore(
+                step,
+                key,
+                Some(exit_code),
+                Some(FailureInfo::exit_code(exit_code)),
+            );
             return;
         }
         let until = step.now.plus_ms(backoff_ms(retry));
@@ -274,7 +304,9 @@ impl Cluster {
         let node = chore.node;
         let kind = chore.kind;
         let spec = self.job(job).map(|job| &job.spec);
-        let waits = spec.and_then(|spec| spec.preparation.as_ref()).is_some_and(|task| task.wait_for_success);
+        let waits = spec
+            .and_then(|spec| spec.preparation.as_ref())
+            .is_some_and(|task| task.wait_for_success);
         let succeeded = failure.is_none();
         // The release task must run on every node where the job's tasks may have run.
         let owes = kind == ChoreKind::Preparation
@@ -295,8 +327,9 @@ impl Cluster {
         }
     }
 
-    /// Handles a preparation or release task (chore) that was lost with its node or killed unexpectedly. A preparation counts as
-    /// not run; a release task runs again if the node can still take work.
+    /// Handles a preparation or release task (chore) that was lost with its node or killed
+    /// unexpectedly. A preparation counts as not run; a release task runs again if the node can
+    /// still take work.
     pub(super) fn chore_gone(&mut self, step: &mut Step, key: TaskKey) {
         let Some(chore) = self.chores.get(&key).filter(|chore| chore.is_open()) else { return };
         let job = chore.job;
@@ -335,7 +368,8 @@ impl Cluster {
         }
     }
 
-    /// Emits the event for a task that could not run on its node because the preparation did not succeed.
+    /// Emits the event for a task that could not run on its node because the preparation did not
+    /// succeed.
     pub(in crate::state) fn tell_unprepared(&self, step: &mut Step, key: TaskKey) {
         self.tell_task_with(step, key, TaskEventKind::ScheduleFail, |event| {
             let message = "The job preparation task did not succeed on the node";
@@ -349,9 +383,12 @@ impl Cluster {
         release.is_some_and(|chore| self.is_rebooting(chore.node))
     }
 
-    /// Ends the preparation tasks of a job that is ending. Returns false if the command reached its limit of changed records.
+    /// Ends the preparation tasks of a job that is ending. Returns false if the command reached its
+    /// limit of changed records.
     pub(in crate::state) fn end_preparations(&mut self, step: &mut Step, job: JobKey) -> bool {
-        let Some(open) = self.jobs.get(&job).map(|job| (*job.open_chores).clone()) else { return true };
+        let Some(open) = self.jobs.get(&job).map(|job| (*job.open_chores).clone()) else {
+            return true;
+        };
         for key in open {
             let Some(chore) = self.chores.get(&key) else { continue };
             if chore.kind != ChoreKind::Preparation {
@@ -376,7 +413,8 @@ impl Cluster {
         true
     }
 
-    /// Whether the job must wait before it ends: a release task is pending, or a preparation or release task is unfinished.
+    /// Whether the job must wait before it ends: a release task is pending, or a preparation or
+    /// release task is unfinished.
     pub(in crate::state) fn has_releases(&self, job: &Job) -> bool {
         !job.owed_releases.is_empty() || !job.open_chores.is_empty()
     }
@@ -396,7 +434,9 @@ impl Cluster {
             if !step.spend() {
                 return false;
             }
-            let Some(chore) = job.chores.get(&(ChoreKind::Preparation, node)).copied() else { return true };
+            let Some(chore) = job.chores.get(&(ChoreKind::Preparation, node)).copied() else {
+                return true;
+            };
             let may_run = self.may_release(node);
             self.change_chore(step, chore, |chore| chore.owes_release = false);
             if may_run {
@@ -406,7 +446,8 @@ impl Cluster {
         true
     }
 
-    /// Whether a release task can run on the node. It cannot if the node is missing, broken, on a lost host, or leaving (except to reboot).
+    /// Whether a release task can run on the node. It cannot if the node is missing, broken, on a
+    /// lost host, or leaving (except to reboot).
     fn may_release(&self, node: NodeKey) -> bool {
         let can_work = |node: &&Node| {
             let record = &node.record;
@@ -417,7 +458,8 @@ impl Cluster {
         self.hosts.get(&node.record.host).is_some_and(|host| host.record.state != HostState::Lost)
     }
 
-    /// Removes the preparation and release tasks of a job that is being removed. Returns false if the command reached its record limit.
+    /// Removes the preparation and release tasks of a job that is being removed. Returns false if
+    /// the command reached its record limit.
     pub(in crate::state) fn forget_chores(&mut self, step: &mut Step, key: JobKey) -> bool {
         while let Some(job) = self.jobs.get_mut(&key) {
             let Some(first) = job.chores.first_entry() else { return true };
@@ -460,22 +502,25 @@ impl Cluster {
         self.chores.values()
     }
 
-    /// Lists a job's preparation and release task for each node that was given a preparation, in node order, starting after `position`. A
-    /// recreated node appears only once: any new preparation hides the old preparation.
+    /// Lists a job's preparation and release task for each node that was given a preparation, in
+    /// node order, starting after `position`. A recreated node appears only once: any new
+    /// preparation hides the old preparation.
     pub fn prepared_nodes(
         &self,
         job: JobKey,
         position: Option<NodeKey>,
     ) -> impl Iterator<Item = (&ChoreRecord, Option<&ChoreRecord>)> + use<'_> {
         let kind = ChoreKind::Preparation;
-        let after =
-            position.map_or(Bound::Included((kind, NodeKey(0))), |node| Bound::Excluded((kind, node)));
+        let after = position
+            .map_or(Bound::Included((kind, NodeKey(0))), |node| Bound::Excluded((kind, node)));
         let range = (after, Bound::Excluded((ChoreKind::Release, NodeKey(0))));
         let job = self.jobs.get(&job);
         let preparations = job.map(|job| job.chores.range(range)).into_iter().flatten();
         let is_latest = move |node: NodeKey, chore: &ChoreRecord| {
             let pool = self.pool_by_id(chore.account, &chore.pool);
-            let now = pool.and_then(|pool| self.node_by_id(pool.key, &chore.node_id)).map(|node| node.key);
+            let now = pool
+                .and_then(|pool| self.node_by_id(pool.key, &chore.node_id))
+                .map(|node| node.key);
             let has_one = |now| job.is_some_and(|job| job.chores.contains_key(&(kind, now)));
             !now.is_some_and(|now| now != node && has_one(now))
         };

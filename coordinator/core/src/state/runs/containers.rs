@@ -1,4 +1,5 @@
-//! The containers in which attempts run or ran (`containerInfo`). Hosts report them; no decision depends on them.
+//! The containers in which attempts run or ran (`containerInfo`). Hosts report them; no decision
+//! depends on them.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -18,9 +19,11 @@ pub(in crate::state) struct ContainerRecord {
 }
 
 impl Cluster {
-    /// Records an attempt's container. Ignores attempts other than the latest, and invalid container ids.
+    /// Records an attempt's container. Ignores attempts other than the latest, and invalid
+    /// container ids.
     pub(super) fn note_container(&mut self, step: &mut Step, attempt: AttemptRef, id: &str) {
-        let is_name = (1..=ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let is_name =
+            (1..=ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let Some(run) = self.run(attempt).filter(|_| is_name) else { return };
         let AttemptRef { task, attempt } = attempt;
         let record = ContainerRecord { task, attempt, id: id.to_owned() };
@@ -29,15 +32,22 @@ impl Cluster {
     }
 
     /// Deletes the container record of a task (of any kind) or subtask that is being removed.
-    pub(in crate::state) fn forget_container(&mut self, step: &mut Step, account: AccountId, key: TaskKey) {
+    pub(in crate::state) fn forget_container(
+        &mut self,
+        step: &mut Step,
+        account: AccountId,
+        key: TaskKey,
+    ) {
         if self.containers.remove(&key).is_some() {
             step.delete(keys::task_container(account, key));
         }
     }
 
-    /// The id of the container in which an attempt runs or ran. Only the most recently reported container of each task is kept.
+    /// The id of the container in which an attempt runs or ran. Only the most recently reported
+    /// container of each task is kept.
     pub fn container_of(&self, attempt: AttemptRef) -> Option<&str> {
-        let record = self.containers.get(&attempt.task).filter(|record| record.attempt == attempt.attempt);
+        let record =
+            self.containers.get(&attempt.task).filter(|record| record.attempt == attempt.attempt);
         record.map(|record| record.id.as_str())
     }
 }
@@ -70,7 +80,11 @@ mod tests {
         assert_eq!((w.cluster.container_of(later), w.cluster.container_of(second)), (None, None));
         w.end(node, first, exited(0));
         assert_eq!(w.reload().container_of(first), Some("ab12"));
-        w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("a"), condition: Default::default() });
+        w.ok(Action::TaskDelete {
+            job: job_id("j"),
+            task: task_id("a"),
+            condition: Default::default(),
+        });
         assert_eq!(w.cluster.container_of(first), None);
         assert_eq!(w.reload().digest(), w.cluster.digest());
     }

@@ -1,8 +1,10 @@
-//! Tasks that keep running when their worker is cut off from the coordinators (`task-execution.md` §15).
+//! Tasks that keep running when their worker is cut off from the coordinators
+//! (`task-execution.md` §15).
 //!
-//! When a host's lease expires, the coordinator abandons only the tasks that need the lease. The other tasks are abandoned after the pool's
-//! waiting time, although they may still run. If the host returns before such a task is reassigned, the old attempt continues; otherwise
-//! the host ends the attempt.
+//! When a host's lease expires, the coordinator abandons only the tasks that need the lease. The
+//! other tasks are abandoned after the pool's waiting time, although they may still run. If the
+//! host returns before such a task is reassigned, the old attempt continues; otherwise the host
+//! ends the attempt.
 
 use crate::state::cluster::Cluster;
 use crate::state::cursors::NodeWork;
@@ -14,15 +16,16 @@ use crate::state::tasks::task_events::TaskEventKind;
 use lote_types::model::{AttemptRef, BootId, FAULTS_PROTOCOL, HostKey, JobState, NodeKey, TaskKey};
 
 impl Cluster {
-    /// Whether the latest attempt of this task or subtask keeps running on `node` after the lease expires. False for older workers.
+    /// Whether the latest attempt of this task or subtask keeps running on `node` after the lease
+    /// expires. False for older workers.
     pub fn outlives_lease(&self, key: TaskKey, node: NodeKey) -> bool {
         let run = self.latest_run(key).filter(|run| run.kind != super::RunKind::Chore);
         run.and_then(|run| self.job(run.job)).is_some_and(|job| job.spec.faults.outlives_lease)
             && self.node(node).is_some_and(|node| self.host_speaks(node.host, FAULTS_PROTOCOL))
     }
 
-    /// How long the leader waits for a silent host. `None` means only until the lease expires: either no task on the host outlives the
-    /// lease, or an operator has removed the host by force.
+    /// How long the leader waits for a silent host. `None` means only until the lease expires:
+    /// either no task on the host outlives the lease, or an operator has removed the host by force.
     pub fn wait_for_host_ms(&self, host: HostKey) -> Option<u64> {
         self.member(&self.host(host)?.peer)?;
         let nodes = self.nodes_on_host(host);
@@ -44,7 +47,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Whether an abandoned attempt can be resumed: it may still be running on `node`, and its task has not been reassigned.
+    /// Whether an abandoned attempt can be resumed: it may still be running on `node`, and its task
+    /// has not been reassigned.
     pub fn may_resume(&self, node: NodeKey, attempt: AttemptRef) -> bool {
         self.run_on(node, attempt).is_some_and(|run| run.ending == Some(Ending::Lost))
             && self.task(attempt.task).is_some_and(|task| task.place == TaskPlace::Ready)
@@ -59,8 +63,10 @@ impl Cluster {
         attempts: &[AttemptRef],
     ) -> Reply {
         step.spend_all(attempts.len())?;
-        let host =
-            self.node(node).filter(|node| node.leaving.is_none()).and_then(|node| self.host(node.host));
+        let host = self
+            .node(node)
+            .filter(|node| node.leaving.is_none())
+            .and_then(|node| self.host(node.host));
         host.filter(|host| host.boot == boot && host.state == HostState::Joined)
             .ok_or(RefusalCode::Fenced)?;
         for attempt in attempts {
@@ -72,9 +78,13 @@ impl Cluster {
             if has_started {
                 self.take_back_past_time(step, attempt.task);
             }
-            // If the attempt's start was never recorded, restore it as assigned; the host then reports the start.
-            let place =
-                if has_started { TaskPlace::Running { node } } else { TaskPlace::Assigned { node, at: now } };
+            // If the attempt's start was never recorded, restore it as assigned; the host then
+            // reports the start.
+            let place = if has_started {
+                TaskPlace::Running { node }
+            } else {
+                TaskPlace::Assigned { node, at: now }
+            };
             self.change_task(step, attempt.task, |task| {
                 task.ending = None;
                 task.move_to(place, now);
@@ -88,7 +98,9 @@ impl Cluster {
 
     /// Whether the task's job is still active, and the task still fits its node and all limits.
     fn has_room_again(&self, key: TaskKey, node: NodeKey) -> bool {
-        let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else { return false };
+        let (Some(task), Some(node)) = (self.tasks.get(key), self.nodes.get(node)) else {
+            return false;
+        };
         self.jobs.get(&task.job).is_some_and(|job| {
             job.record.state == JobState::Active
                 && job.below_parallel_limit(0)

@@ -1,7 +1,8 @@
 //! Tasks whose [`Ranks`] are divided among machines when they start.
 //!
-//! Such a task waits as an ordinary task, and runs as one if it gets a single machine. Otherwise it is a [gang](super::gangs) for one
-//! attempt, with a part of its own size on each node. The parts are kept for display until the next attempt is assigned.
+//! Such a task waits as an ordinary task, and runs as one if it gets a single machine. Otherwise it
+//! is a [gang](super::gangs) for one attempt, with a part of its own size on each node. The parts
+//! are kept for display until the next attempt is assigned.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
@@ -31,13 +32,15 @@ impl Cluster {
         self.divisions.contains_key(&task)
     }
 
-    /// The ranks of a task that may be divided in a pool of machines. Azure's interface can add other tasks to the same job.
+    /// The ranks of a task that may be divided in a pool of machines. Azure's interface can add
+    /// other tasks to the same job.
     pub(in crate::state) fn ranks_of(&self, job: &Job, task: &TaskRecord) -> Option<Ranks> {
         let ranks = job.request()?.ranks?;
         (task.slots == 1 && self.instances(task.key).is_none()).then_some(ranks)
     }
 
-    /// Assigns a task to these nodes, with the given number of ranks on each. Assigns none if any part no longer fits.
+    /// Assigns a task to these nodes, with the given number of ranks on each. Assigns none if any
+    /// part no longer fits.
     pub(in crate::state) fn assign_parts(
         &mut self,
         step: &mut Step,
@@ -76,7 +79,8 @@ impl Cluster {
         for &(key, ranks) in parts {
             let node = self.nodes.get(key)?;
             let resources = all.part(&whole, ranks);
-            let is_other_machine = machines.insert(self.supplies.hosts_of_machine(node.record.host).next());
+            let is_other_machine =
+                machines.insert(self.supplies.hosts_of_machine(node.record.host).next());
             if ranks == 0 || !is_other_machine || !self.has_room_for_part(job, node, &resources) {
                 return None;
             }
@@ -86,7 +90,8 @@ impl Cluster {
         let first = self.nodes.get(parts.first()?.0)?;
         let work = self.work_of_parts(job, first, division.values().map(|part| part.resources));
         let fits = (2..=usize::from(all.machines_max)).contains(&parts.len())
-            && parts.iter().map(|(_, ranks)| u64::from(*ranks)).sum::<u64>() == u64::from(all.count)
+            && parts.iter().map(|(_, ranks)| u64::from(*ranks)).sum::<u64>()
+                == u64::from(all.count)
             && self.may_take_nodes(job, task)
             && job.limits().iter().all(|name| self.limit_reached(name, 0).is_none())
             && self.owner_exceeds(job, work).is_none();
@@ -95,7 +100,10 @@ impl Cluster {
 
     fn has_room_for_part(&self, job: &Job, node: &Node, part: &Resources) -> bool {
         let host = node.record.host;
-        let free = self.supplies.has(host).minus(&self.supplies.taken_on(host, &TakenResources::default()));
+        let free = self
+            .supplies
+            .has(host)
+            .minus(&self.supplies.taken_on(host, &TakenResources::default()));
         part.fit_in(&free)
             && node.load.slots() < node.record.slots.into()
             && self.is_of_machines(node.record.pool)

@@ -1,4 +1,5 @@
-//! Decides what the end of an attempt means for its task: it completes, is retried, or goes back to the queue (`task-execution.md` §9).
+//! Decides what the end of an attempt means for its task: it completes, is retried, or goes back to
+//! the queue (`task-execution.md` §9).
 
 use super::exits::{FinalEnd, consequence};
 use crate::state::cluster::{Cluster, Event};
@@ -8,12 +9,13 @@ use crate::state::step::Step;
 use crate::state::tasks::task_events::TaskEventKind;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey, TaskResult,
-    Timestamp,
+    AttemptOutcome, DependencyAction, ExitJobAction, FailureInfo, NodeKey, RestartCause, TaskKey,
+    TaskResult, Timestamp,
 };
 use lote_types::protocol::host::AttemptEnd;
 
-/// A task fails after this number of consecutive internal faults (attempts that a reachable node reported as lost).
+/// A task fails after this number of consecutive internal faults (attempts that a reachable node
+/// reported as lost).
 pub const INTERNAL_FAULTS_MAX: u8 = 10;
 const BACKOFF_MAX_MS: u64 = 30_000;
 
@@ -21,7 +23,11 @@ const BACKOFF_MAX_MS: u64 = 30_000;
 pub(in crate::state) fn backoff_ms(retry: u32) -> u64 {
     match retry {
         0 | 1 => 0,
-        _ => 1_000_u64.checked_shl(retry - 2).filter(|ms| *ms > 0).unwrap_or(u64::MAX).min(BACKOFF_MAX_MS),
+        _ => 1_000_u64
+            .checked_shl(retry - 2)
+            .filter(|ms| *ms > 0)
+            .unwrap_or(u64::MAX)
+            .min(BACKOFF_MAX_MS),
     }
 }
 
@@ -52,7 +58,8 @@ pub(super) struct Completion {
     pub end: FinalEnd,
 }
 
-/// Decides whether a task is retried after an attempt ends. A task that is not retried is completed or requeued.
+/// Decides whether a task is retried after an attempt ends. A task that is not retried is completed
+/// or requeued.
 fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
     let was_seen = started || matches!(task.place, TaskPlace::Preparing { .. });
     let requeued = matches!(task.ending, Some(Ending::Requeue | Ending::Again)) && was_seen;
@@ -69,7 +76,8 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
             }
             let mut failure = FailureInfo::exit_code(*exit_code);
             if let Some(upload) = upload {
-                failure = failure.with("UploadError", format!("{}: {}", upload.code, upload.message));
+                failure =
+                    failure.with("UploadError", format!("{}: {}", upload.code, upload.message));
             }
             Verdict::Complete { exit_code: Some(*exit_code), failure: Some(failure) }
         }
@@ -107,7 +115,8 @@ fn judge(task: &TaskRecord, end: &AttemptEnd, started: bool) -> Verdict {
 }
 
 impl Cluster {
-    /// Applies the end of an attempt. `began` is its start time, if the start was not reported earlier.
+    /// Applies the end of an attempt. `began` is its start time, if the start was not reported
+    /// earlier.
     pub(super) fn attempt_ended(
         &mut self,
         step: &mut Step,
@@ -128,12 +137,15 @@ impl Cluster {
             return self.give_back(step, key, None, false, |_| ());
         }
         let Some(task) = self.tasks.get(key) else { return };
-        // Ignore the start time of an attempt interrupted without an exit code: the worker reports a start before the process exists.
-        let began =
-            began.filter(|_| !matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. }));
+        // Ignore the start time of an attempt interrupted without an exit code: the worker reports
+        // a start before the process exists.
+        let began = began.filter(|_| {
+            !matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. })
+        });
         let started = began.is_some()
             || matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
-        // Do not count the start of a lost attempt that reports a late result: its start was already counted.
+        // Do not count the start of a lost attempt that reports a late result: its start was
+        // already counted.
         let newly = began.is_some() && task.ending != Some(Ending::Lost);
         let grows_to = self.grows_to(key, &end.outcome).filter(|_| !self.runs_once(task));
         let verdict = match self.judge_gang(task, &end.outcome) {
@@ -149,7 +161,8 @@ impl Cluster {
             self.note_start(step, node_key, key);
         }
         if let Some(node) = self.nodes.get_mut(node_key) {
-            node.record.tasks_succeeded = node.record.tasks_succeeded.saturating_add(u32::from(succeeded));
+            node.record.tasks_succeeded =
+                node.record.tasks_succeeded.saturating_add(u32::from(succeeded));
             step.node_rows.insert(node_key);
         }
         self.carry_out(step, (key, node_key), began, end, verdict);
@@ -159,7 +172,8 @@ impl Cluster {
         self.drain_unfit_hosts_of(step, key);
     }
 
-    /// Ends the attempt of a multi-node task because subtask `number` ended before the task's own command was launched.
+    /// Ends the attempt of a multi-node task because subtask `number` ended before the task's own
+    /// command was launched.
     pub(in crate::state) fn coordination_ended(
         &mut self,
         step: &mut Step,
@@ -167,11 +181,21 @@ impl Cluster {
         number: u16,
         end: &AttemptEnd,
     ) {
-        let node = self.subtasks_of(key).find(|subtask| subtask.number == number).map(|subtask| subtask.node);
+        let node = self
+            .subtasks_of(key)
+            .find(|subtask| subtask.number == number)
+            .map(|subtask| subtask.node);
         if let Some(node) = node
             && let Some(reason) = self.note_subtask_start_failure(step, key, node, &end.outcome)
         {
-            self.note_past(step, key, node, None, end.at.min(step.now), PastOutcome::CannotStart { reason });
+            self.note_past(
+                step,
+                key,
+                node,
+                None,
+                end.at.min(step.now),
+                PastOutcome::CannotStart { reason },
+            );
             return self.give_back(step, key, None, false, |_| ());
         }
 
@@ -202,12 +226,14 @@ impl Cluster {
                 task.place,
                 TaskPlace::Running { .. } | TaskPlace::Coordinating { launched: true, .. }
             );
-            let had_no_process = matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. });
+            let had_no_process =
+                matches!(end.outcome, AttemptOutcome::Interrupted { exit_code: None, .. });
             let may_have_run = (was_launched || began.is_some()) && !had_no_process;
             if may_have_run && matches!(verdict, Verdict::Again { .. }) && self.runs_once(task) {
                 return self.fail_interrupted(step, key, began, end.at, cause);
             }
-            // An exit can also be an interruption: a task may exit by itself when asked to end, or when another of its nodes is lost.
+            // An exit can also be an interruption: a task may exit by itself when asked to end, or
+            // when another of its nodes is lost.
             let is_interrupted = outcome == PastOutcome::Killed
                 || matches!(outcome, PastOutcome::Exited { .. }) && cause != RestartCause::Failed;
             let outcome = if is_interrupted && self.version() >= ClusterVersion::V11 {
@@ -315,7 +341,8 @@ impl Cluster {
         }
     }
 
-    /// Handles expired retry back-offs: an ordinary task becomes ready, and a preparation or release task is launched again.
+    /// Handles expired retry back-offs: an ordinary task becomes ready, and a preparation or
+    /// release task is launched again.
     pub(in crate::state) fn retry_due(&mut self, step: &mut Step, tasks: &[TaskKey]) -> Reply {
         step.spend_all(tasks.len())?;
         for key in tasks {

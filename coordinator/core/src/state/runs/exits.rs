@@ -1,6 +1,9 @@
-//! The effect of a task's final end on its dependent tasks and on its job (`jobs-and-tasks.md` §6.2).
+//! The effect of a task's final end on its dependent tasks and on its job
+//! (`jobs-and-tasks.md` §6.2).
 
-use lote_types::model::{AttemptOutcome, DependencyAction, ExitConditions, ExitJobAction, ExitOptions};
+use lote_types::model::{
+    AttemptOutcome, DependencyAction, ExitConditions, ExitJobAction, ExitOptions,
+};
 
 /// How a task's last attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,7 +12,8 @@ pub(in crate::state) enum FinalEnd {
     Exited { code: i32, upload_failed: bool },
     /// The task could not start: its files, packages, container or launch failed.
     NotStarted,
-    /// The service stopped the task: a time limit, too many internal faults, or the option `terminate` of a node or job action.
+    /// The service stopped the task: a time limit, too many internal faults, or the option
+    /// `terminate` of a node or job action.
     Stopped,
     /// A user terminated the task or its job.
     Ended,
@@ -24,9 +28,10 @@ impl From<&AttemptOutcome> for FinalEnd {
             AttemptOutcome::OverMemory { exit_code, .. } => {
                 FinalEnd::Exited { code: *exit_code, upload_failed: false }
             }
-            AttemptOutcome::SetupFailed(failure) => {
-                FinalEnd::Exited { code: failure.exit_code, upload_failed: failure.upload.is_some() }
-            }
+            AttemptOutcome::SetupFailed(failure) => FinalEnd::Exited {
+                code: failure.exit_code,
+                upload_failed: failure.upload.is_some(),
+            },
             AttemptOutcome::NotStarted(_) => FinalEnd::NotStarted,
             AttemptOutcome::WallClock { .. }
             | AttemptOutcome::Killed { .. }
@@ -36,7 +41,8 @@ impl From<&AttemptOutcome> for FinalEnd {
     }
 }
 
-/// The actions that follow from a task's end. The action on the job applies only if the job has `onTaskFailure` set.
+/// The actions that follow from a task's end. The action on the job applies only if the job has
+/// `onTaskFailure` set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::state) struct Consequence {
     pub dependency: DependencyAction,
@@ -44,7 +50,10 @@ pub(in crate::state) struct Consequence {
 }
 
 /// Implements the table of §6.2; the first matching row wins.
-pub(in crate::state) fn consequence(conditions: Option<&ExitConditions>, end: FinalEnd) -> Consequence {
+pub(in crate::state) fn consequence(
+    conditions: Option<&ExitConditions>,
+    end: FinalEnd,
+) -> Consequence {
     let options = conditions.and_then(|conditions| chosen(conditions, end)).unwrap_or_default();
     let good = end == FinalEnd::Exited { code: 0, upload_failed: false };
     let fallback = if good {
@@ -54,7 +63,11 @@ pub(in crate::state) fn consequence(conditions: Option<&ExitConditions>, end: Fi
     };
     Consequence {
         dependency: options.dependency.unwrap_or(fallback.dependency),
-        job: if end == FinalEnd::Ended { ExitJobAction::None } else { options.job.unwrap_or(fallback.job) },
+        job: if end == FinalEnd::Ended {
+            ExitJobAction::None
+        } else {
+            options.job.unwrap_or(fallback.job)
+        },
     }
 }
 
@@ -63,7 +76,8 @@ fn chosen(conditions: &ExitConditions, end: FinalEnd) -> Option<ExitOptions> {
         let own = conditions.pre_processing_error.filter(|_| end == FinalEnd::NotStarted);
         return own.or(conditions.default);
     };
-    let listed = conditions.codes.iter().find(|(listed, _)| *listed == code).map(|(_, options)| *options);
+    let listed =
+        conditions.codes.iter().find(|(listed, _)| *listed == code).map(|(_, options)| *options);
     let within = || {
         let range = conditions.ranges.iter().find(|range| range.start <= code && code <= range.end);
         range.map(|range| range.options)
@@ -117,7 +131,10 @@ mod tests {
     fn the_first_row_that_fits() {
         // The conditions have different options, so that the result shows which condition matched.
         let conditions = ExitConditions {
-            codes: vec![(3, options(Some(SATISFY), None)), (0, options(Some(BLOCK), Some(DISABLE)))],
+            codes: vec![
+                (3, options(Some(SATISFY), None)),
+                (0, options(Some(BLOCK), Some(DISABLE))),
+            ],
             ranges: vec![
                 ExitCodeRange { start: 10, end: 20, options: options(None, Some(NONE)) },
                 ExitCodeRange { start: 3, end: 15, options: options(Some(SATISFY), Some(DISABLE)) },
@@ -127,7 +144,8 @@ mod tests {
             default: Some(options(Some(SATISFY), Some(TERMINATE))),
         };
         for (end, dependency, job) in [
-            // A listed code matches even if an upload failed. Its unset options come from the built-in fallback, not from `default`.
+            // A listed code matches even if an upload failed. Its unset options come from the
+            // built-in fallback, not from `default`.
             (exited(3), SATISFY, TERMINATE),
             (upload_failed(3), SATISFY, TERMINATE),
             (exited(0), BLOCK, DISABLE),
@@ -143,7 +161,11 @@ mod tests {
             (FinalEnd::Stopped, SATISFY, TERMINATE),
             (FinalEnd::Ended, SATISFY, NONE),
         ] {
-            assert_eq!(consequence(Some(&conditions), end), Consequence { dependency, job }, "{end:?}");
+            assert_eq!(
+                consequence(Some(&conditions), end),
+                Consequence { dependency, job },
+                "{end:?}"
+            );
         }
     }
 

@@ -1,7 +1,9 @@
-//! Details of attempts that hosts report, such as processor and disk usage (`jobs-and-tasks.md` §11).
+//! Details of attempts that hosts report, such as processor and disk usage
+//! (`jobs-and-tasks.md` §11).
 //!
-//! Hosts report these details some time after an attempt's end, and no rule depends on them. So only a job's total usage is kept in
-//! memory; the details of single attempts stay on disk until a request reads them.
+//! Hosts report these details some time after an attempt's end, and no rule depends on them. So
+//! only a job's total usage is kept in memory; the details of single attempts stay on disk until a
+//! request reads them.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -13,7 +15,8 @@ use lote_types::model::{AccountId, Attempt, AttemptFacts, AttemptRef, JobKey, Ta
 use std::collections::BTreeSet;
 
 impl Cluster {
-    /// Stores the details that a host reported of attempts, such as resource usage and peak memory. Ignores unknown attempts.
+    /// Stores the details that a host reported of attempts, such as resource usage and peak memory.
+    /// Ignores unknown attempts.
     pub(in crate::state) fn note_facts(
         &mut self,
         step: &mut Step,
@@ -49,8 +52,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Adds an attempt's usage to its job, and returns that job. A subtask's usage counts only towards the job's total; the usage
-    /// of preparations and releases is not kept.
+    /// Adds an attempt's usage to its job, and returns that job. A subtask's usage counts only
+    /// towards the job's total; the usage of preparations and releases is not kept.
     fn note_usage(
         &mut self,
         step: &mut Step,
@@ -61,7 +64,8 @@ impl Cluster {
         if let Some((account, _)) = of_task {
             step.put(keys::usage(account, attempt.task, attempt.attempt), usage);
         }
-        let of_subtask = || self.subtasks.get(&attempt.task).map(|subtask| (subtask.account, subtask.job));
+        let of_subtask =
+            || self.subtasks.get(&attempt.task).map(|subtask| (subtask.account, subtask.job));
         let (account, job) = of_task.or_else(of_subtask)?;
         self.jobs.get_mut(&job)?.used.add(usage);
         self.spend_measured(step, job, usage, 0);
@@ -114,7 +118,9 @@ mod tests {
         }
         let unknown = AttemptRef { task: TaskKey(999), attempt: Attempt(1) };
         let later = AttemptRef { attempt: Attempt(9), ..used[0].0 };
-        used.extend([unknown, later].map(|attempt| (attempt, Usage { user_ms: 1, ..Usage::default() })));
+        used.extend(
+            [unknown, later].map(|attempt| (attempt, Usage { user_ms: 1, ..Usage::default() })),
+        );
         w.tell(used, AttemptFacts::of_usage);
         let sum = Usage { user_ms: 60, reads: 4, ..Usage::default() };
         assert_eq!(w.cluster.job_usage(job), sum);

@@ -1,10 +1,12 @@
-//! The exit of a multi-node task counts only once its other nodes have confirmed that their subtasks lived to the end. Since cluster
-//! version 12.
+//! The exit of a multi-node task counts only once its other nodes have confirmed that their
+//! subtasks lived to the end. Since cluster version 12.
 //!
-//! A script often survives the loss of a machine, and exits with 0. So the task stays running after the exit, while its subtasks are asked
-//! to end. A subtask that is killed on that request confirms the exit. Any other end of a subtask turns the exit into an interruption.
+//! A script often survives the loss of a machine, and exits with 0. So the task stays running after
+//! the exit, while its subtasks are asked to end. A subtask that is killed on that request confirms
+//! the exit. Any other end of a subtask turns the exit into an interruption.
 //!
-//! Azure's multi-instance tasks need no confirmation, and neither do subtasks on the workers of releases.
+//! Azure's multi-instance tasks need no confirmation, and neither do subtasks on the workers of
+//! releases.
 
 use crate::state::cluster::Cluster;
 use crate::state::keys;
@@ -12,7 +14,8 @@ use crate::state::records::{Ending, SubtaskPlace, SubtaskRecord, TaskPlace};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, SHUTDOWN_PROTOCOL, TaskKey, Timestamp,
+    AccountId, AttemptOutcome, AttemptRef, NodeKey, RestartCause, SHUTDOWN_PROTOCOL, TaskKey,
+    Timestamp,
 };
 use lote_types::protocol::host::AttemptEnd;
 use lote_types::spec::folder::NOT_STORED;
@@ -34,7 +37,8 @@ fn loss_of(outcome: &AttemptOutcome, was_asked: bool) -> Option<RestartCause> {
     match outcome {
         AttemptOutcome::Interrupted { cause, .. } => Some(*cause),
         // A killed subtask reports exit code 0 if it could not store its files.
-        AttemptOutcome::Killed { exit_code: Some(_) } | AttemptOutcome::Exited { exit_code: 0, .. }
+        AttemptOutcome::Killed { exit_code: Some(_) }
+        | AttemptOutcome::Exited { exit_code: 0, .. }
             if was_asked =>
         {
             None
@@ -54,7 +58,8 @@ fn interrupted(end: &AttemptEnd, cause: RestartCause) -> AttemptEnd {
         _ => return end.clone(),
     };
     let outcome = match cause {
-        // Lost attempts are counted, so a job that kills its own subtasks does not start again for ever.
+        // Lost attempts are counted, so a job that kills its own subtasks does not start again for
+        // ever.
         RestartCause::NodeFault => {
             AttemptOutcome::Lost { reason: "its part on another machine died".to_owned() }
         }
@@ -74,7 +79,9 @@ impl Cluster {
         self.version() >= ClusterVersion::V12
             && subtask.number > 0
             && self.job(subtask.job).is_some_and(|job| job.spec.faults.is_native())
-            && self.node(subtask.node).is_some_and(|node| self.host_speaks(node.host, SHUTDOWN_PROTOCOL))
+            && self
+                .node(subtask.node)
+                .is_some_and(|node| self.host_speaks(node.host, SHUTDOWN_PROTOCOL))
     }
 
     fn unconfirmed_subtasks(&self, task: TaskKey) -> impl Iterator<Item = TaskKey> {
@@ -82,7 +89,8 @@ impl Cluster {
         open.filter(|subtask| self.must_confirm(subtask)).map(|subtask| subtask.key)
     }
 
-    /// Applies the end of a launched task's command, or keeps it until the task's other nodes have confirmed it.
+    /// Applies the end of a launched task's command, or keeps it until the task's other nodes have
+    /// confirmed it.
     pub(super) fn command_ended(
         &mut self,
         step: &mut Step,
@@ -91,7 +99,8 @@ impl Cluster {
         began: Option<Timestamp>,
         end: &AttemptEnd,
     ) {
-        // The primary node has forgotten the attempt, so it reports it as lost or killed when it is asked again.
+        // The primary node has forgotten the attempt, so it reports it as lost or killed when it is
+        // asked again.
         if self.is_exit_unconfirmed(key) {
             return;
         }
@@ -104,7 +113,8 @@ impl Cluster {
         }
 
         let Some(task) = self.tasks.get(key) else { return };
-        // A broken network fails the command although every subtask lives. The silent machine may be back by the time that it confirms.
+        // A broken network fails the command although every subtask lives. The silent machine may
+        // be back by the time that it confirms.
         let exit = match self.judge_gang(task, &end.outcome) {
             Some(_) if task.ending.is_none() => interrupted(end, RestartCause::HostLost),
             _ => end.clone(),
@@ -118,13 +128,25 @@ impl Cluster {
         }
     }
 
-    /// Notes whether a subtask's outcome confirms its task's exit. Call it before the subtask is closed.
-    pub(super) fn note_subtask_outcome(&mut self, step: &mut Step, key: TaskKey, outcome: &AttemptOutcome) {
-        let was_asked = self.subtasks.get(&key).is_some_and(|subtask| subtask.place == SubtaskPlace::Ending);
+    /// Notes whether a subtask's outcome confirms its task's exit. Call it before the subtask is
+    /// closed.
+    pub(super) fn note_subtask_outcome(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        outcome: &AttemptOutcome,
+    ) {
+        let was_asked =
+            self.subtasks.get(&key).is_some_and(|subtask| subtask.place == SubtaskPlace::Ending);
         self.note_subtask_end(step, key, loss_of(outcome, was_asked));
     }
 
-    pub(super) fn note_subtask_end(&mut self, step: &mut Step, key: TaskKey, loss: Option<RestartCause>) {
+    pub(super) fn note_subtask_end(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        loss: Option<RestartCause>,
+    ) {
         let Some(subtask) = self.subtasks.get(&key) else { return };
         let task = subtask.task;
         if self.is_exit_unconfirmed(task) {
@@ -141,20 +163,24 @@ impl Cluster {
     /// Keeps the line that explains a failure until the failure is confirmed.
     pub(super) fn keep_failure_line(&mut self, step: &mut Step, attempt: AttemptRef, line: &str) {
         if self.is_exit_unconfirmed(attempt.task) && self.run(attempt).is_some() {
-            self.change_gang_end(step, attempt.task, |end| end.failure_line = Some(line.to_owned()));
+            self.change_gang_end(step, attempt.task, |end| {
+                end.failure_line = Some(line.to_owned())
+            });
         }
     }
 
     /// Applies a kept exit once all subtasks have confirmed it, or one is lost.
     pub(super) fn settle_gang_end(&mut self, step: &mut Step, key: TaskKey) {
-        let (Some(known), Some(task)) = (self.gang_ends.get(&key).cloned(), self.tasks.get(key)) else {
+        let (Some(known), Some(task)) = (self.gang_ends.get(&key).cloned(), self.tasks.get(key))
+        else {
             return;
         };
         let account = task.account;
         let attempt = task.attempt_ref();
 
         if !super::gangs::has_nodes(task) {
-            // A cancelled task waits for its node to report the end, which this node has already done.
+            // A cancelled task waits for its node to report the end, which this node has already
+            // done.
             if known.exit.is_some() && task.ending == Some(Ending::Closed) {
                 self.change_task(step, key, |task| task.ending = None);
             }
@@ -183,7 +209,12 @@ impl Cluster {
         exit
     }
 
-    fn change_gang_end(&mut self, step: &mut Step, key: TaskKey, change: impl FnOnce(&mut GangEnd)) {
+    fn change_gang_end(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        change: impl FnOnce(&mut GangEnd),
+    ) {
         let Some(task) = self.tasks.get(key) else { return };
         let end = self.gang_ends.entry(key).or_default();
         change(end);

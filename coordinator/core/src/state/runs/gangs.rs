@@ -1,16 +1,19 @@
-//! Tasks that run on several nodes at the same time: multi-instance tasks, here *gangs* (`task-execution.md` §13).
+//! Tasks that run on several nodes at the same time: multi-instance tasks, here *gangs*
+//! (`task-execution.md` §13).
 //!
 //! ```text
 //! Ready ─► Preparing ─► Coordinating ──────────► Coordinating, launched ─► Running ─► …     the task
 //!            Held    ─► Assigned ─► Running ─► Coordinated ─────────────────────► Ending    each subtask
 //! ```
 //!
-//! One command assigns N nodes to the task, all or none. The task has a *subtask* on each node, number 0 on the primary. A
-//! subtask runs the coordination command. When the last subtask has returned 0 (only this module decides that), the task's own
-//! command is sent to the primary as an ordinary attempt of the task.
+//! One command assigns N nodes to the task, all or none. The task has a *subtask* on each node,
+//! number 0 on the primary. A subtask runs the coordination command. When the last subtask has
+//! returned 0 (only this module decides that), the task's own command is sent to the primary as an
+//! ordinary attempt of the task.
 //!
-//! When the task's attempt ends, for any reason, its subtasks end too: one rule ([`Cluster::settle_gang`]) covers every cause.
-//! The next attempt waits until every node has confirmed the end or is certainly gone.
+//! When the task's attempt ends, for any reason, its subtasks end too: one rule
+//! ([`Cluster::settle_gang`]) covers every cause. The next attempt waits until every node has
+//! confirmed the end or is certainly gone.
 
 use super::chores::PreparationStatus;
 use super::ends::Verdict;
@@ -25,16 +28,19 @@ use crate::state::records::{
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
 use lote_types::model::{
-    AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey, Timestamp,
+    AccountId, AttemptOutcome, AttemptRef, FailureInfo, JobKey, JobState, NodeKey, TaskKey,
+    Timestamp,
 };
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, KillReason, TaskDirectory};
 use lote_types::typed::hostlist;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of nodes for one task. One log entry must be able to assign all the nodes, or to end all their subtasks.
+/// Maximum number of nodes for one task. One log entry must be able to assign all the nodes, or to
+/// end all their subtasks.
 pub const INSTANCES_MAX: u16 = 200;
 
-/// A task that needs several nodes, and its subtasks by number (empty until the task is first assigned).
+/// A task that needs several nodes, and its subtasks by number (empty until the task is first
+/// assigned).
 #[derive(Debug, Clone)]
 pub(in crate::state) struct Gang {
     pub record: GangRecord,
@@ -42,7 +48,8 @@ pub(in crate::state) struct Gang {
 }
 
 impl SubtaskRecord {
-    /// How the subtask counts towards its node's load. Subtask 0 does not count while the task itself occupies the primary node.
+    /// How the subtask counts towards its node's load. Subtask 0 does not count while the task
+    /// itself occupies the primary node.
     pub(in crate::state) fn hold(&self) -> Option<Hold> {
         match self.place {
             SubtaskPlace::Ended => None,
@@ -57,7 +64,10 @@ impl SubtaskRecord {
 /// Whether a multi-node task currently holds its nodes: it is preparing, coordinating or running.
 pub(super) fn has_nodes(task: &TaskRecord) -> bool {
     let place = task.place;
-    matches!(place, TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. })
+    matches!(
+        place,
+        TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. }
+    )
 }
 
 /// Storing and indexing multi-node tasks (gangs) and their subtasks.
@@ -83,9 +93,13 @@ impl Cluster {
         Ok(())
     }
 
-    pub(in crate::state) fn load_subtask(&mut self, record: SubtaskRecord) -> Result<(), LoadError> {
+    pub(in crate::state) fn load_subtask(
+        &mut self,
+        record: SubtaskRecord,
+    ) -> Result<(), LoadError> {
         if !self.gangs.contains_key(&record.task) || !self.jobs.contains_key(&record.job) {
-            let what = format!("subtask {} is of task {}, which is missing", record.key, record.task);
+            let what =
+                format!("subtask {} is of task {}, which is missing", record.key, record.task);
             return Err(LoadError::Inconsistent(what));
         }
         self.enter_subtask(record);
@@ -116,7 +130,8 @@ impl Cluster {
         if let Some(job) = self.jobs.get_mut(&record.job) {
             change(&mut job.open_subtasks);
             if hold.is_some_and(|hold| hold != Hold::Closing) {
-                job.used_slots = if enter { job.used_slots + 1 } else { job.used_slots.saturating_sub(1) };
+                job.used_slots =
+                    if enter { job.used_slots + 1 } else { job.used_slots.saturating_sub(1) };
             }
         }
         if let Some(node) = self.nodes.get_mut(record.node) {
@@ -137,7 +152,12 @@ impl Cluster {
         self.touch_around(step, job, Some(node), (!is_free).then_some(node));
     }
 
-    fn change_subtask(&mut self, step: &mut Step, key: TaskKey, change: impl FnOnce(&mut SubtaskRecord)) {
+    fn change_subtask(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        change: impl FnOnce(&mut SubtaskRecord),
+    ) {
         let Some(mut record) = self.subtasks.get(&key).cloned() else { return };
         change(&mut record);
         self.keep_subtask(step, record);
@@ -182,7 +202,8 @@ impl Cluster {
         step.gangs.remove(&task);
         self.forget_gang_end(step, account, task);
 
-        let subtasks: Vec<_> = gang.subtasks.values().filter_map(|key| self.subtasks.remove(key)).collect();
+        let subtasks: Vec<_> =
+            gang.subtasks.values().filter_map(|key| self.subtasks.remove(key)).collect();
         for record in &subtasks {
             self.count_subtask(record, false);
             step.delete(keys::subtask(account, record.key));
@@ -217,8 +238,9 @@ impl Cluster {
         node.load.tasks() == 0 && node.load.closing == 0 && node.subtasks.is_empty()
     }
 
-    /// Filters `nodes` in order, keeping each node that can run a subtask now in addition to the nodes already kept. In a pool with one
-    /// node per machine the task shares its nodes with other tasks; in other pools the nodes must be empty, and may share a machine.
+    /// Filters `nodes` in order, keeping each node that can run a subtask now in addition to the
+    /// nodes already kept. In a pool with one node per machine the task shares its nodes with other
+    /// tasks; in other pools the nodes must be empty, and may share a machine.
     pub fn gang_nodes(
         &self,
         task: TaskKey,
@@ -244,7 +266,8 @@ impl Cluster {
         })
     }
 
-    /// Assigns nodes to a task, the primary first. Assigns none if any node is not (or no longer) suitable.
+    /// Assigns nodes to a task, the primary first. Assigns none if any node is not (or no longer)
+    /// suitable.
     pub(in crate::state) fn assign_gang(
         &mut self,
         step: &mut Step,
@@ -254,7 +277,9 @@ impl Cluster {
         step.spend_all(nodes.len())?;
         let none = Ok(Outcome::Assigned(Vec::new()));
         let nodes = self.in_order_of_ranks(key, nodes.to_vec());
-        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return none };
+        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else {
+            return none;
+        };
         let (Some(job), Some(primary)) = (self.jobs.get(&task.job), nodes.first().copied()) else {
             return none;
         };
@@ -274,8 +299,11 @@ impl Cluster {
 
     pub(super) fn in_order_of_ranks(&self, key: TaskKey, mut nodes: Vec<NodeKey>) -> Vec<NodeKey> {
         if self.is_of_slurm(key) {
-            // Sort by host name: scripts assume that the first host in the sorted list runs the script and rank 0.
-            nodes.sort_by_key(|node| Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name)));
+            // Sort by host name: scripts assume that the first host in the sorted list runs the
+            // script and rank 0.
+            nodes.sort_by_key(|node| {
+                Some(hostlist::sort_key(&self.host(self.node(*node)?.host)?.name))
+            });
         }
         nodes
     }
@@ -294,20 +322,25 @@ impl Cluster {
     pub(super) fn place_gang(&mut self, step: &mut Step, key: TaskKey, nodes: &[NodeKey]) -> Reply {
         let none = Ok(Outcome::Assigned(Vec::new()));
         let Some((task, gang)) = self.tasks.get(key).zip(self.gangs.get(&key)) else { return none };
-        let Some((job, &primary)) = self.jobs.get(&task.job).zip(nodes.first()) else { return none };
+        let Some((job, &primary)) = self.jobs.get(&task.job).zip(nodes.first()) else {
+            return none;
+        };
 
         let job_key = task.job;
         let account = task.account;
         let attempt = task.attempt.next();
         let now = step.now;
         let known = gang.subtasks.clone();
-        let readiness = |node: &NodeKey| self.nodes.get(node).map(|node| (node, self.readiness(job, node)));
+        let readiness =
+            |node: &NodeKey| self.nodes.get(node).map(|node| (node, self.readiness(job, node)));
         let unprepared: Vec<NodeKey> = nodes
             .iter()
             .filter_map(readiness)
             .filter_map(|(node, readiness)| match readiness {
                 PreparationStatus::Needed { .. } => Some(node.record.key),
-                PreparationStatus::Ready | PreparationStatus::Underway | PreparationStatus::Barred => None,
+                PreparationStatus::Ready
+                | PreparationStatus::Underway
+                | PreparationStatus::Barred => None,
             })
             .collect();
         self.note_overdue_start(step, job_key);
@@ -356,8 +389,12 @@ impl Cluster {
 
     /// Sends the subtasks to their hosts if all nodes are prepared. Returns whether they were sent.
     fn launch_gang(&mut self, step: &mut Step, key: TaskKey) -> bool {
-        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return false };
-        let (Some(primary), Some(job)) = (task.last_node, self.jobs.get(&task.job)) else { return false };
+        let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else {
+            return false;
+        };
+        let (Some(primary), Some(job)) = (task.last_node, self.jobs.get(&task.job)) else {
+            return false;
+        };
         let subtasks: Vec<TaskKey> = gang.subtasks.values().copied().collect();
         let is_ready = |key: &TaskKey| {
             let node = self.subtasks.get(key).and_then(|subtask| self.nodes.get(subtask.node));
@@ -370,7 +407,10 @@ impl Cluster {
         for key in subtasks {
             self.change_subtask(step, key, |subtask| subtask.move_to(SubtaskPlace::Assigned, now));
             if let Some(subtask) = self.subtasks.get(&key) {
-                step.event(Event::Launch { node: subtask.node, attempts: vec![subtask.attempt_ref()] });
+                step.event(Event::Launch {
+                    node: subtask.node,
+                    attempts: vec![subtask.attempt_ref()],
+                });
             }
         }
         self.change_task(step, key, |task| {
@@ -380,7 +420,8 @@ impl Cluster {
         true
     }
 
-    /// Handles the end of a job preparation task on a node. Multi-node tasks that hold the node proceed if `ready`, or else are requeued.
+    /// Handles the end of a job preparation task on a node. Multi-node tasks that hold the node
+    /// proceed if `ready`, or else are requeued.
     pub(in crate::state) fn gangs_prepared(
         &mut self,
         step: &mut Step,
@@ -405,8 +446,8 @@ impl Cluster {
 
 /// Progress and end of subtasks on their nodes.
 impl Cluster {
-    /// Records that the coordination command of these subtasks returned 0. Once all subtasks of a task have succeeded, sends the task's own
-    /// command to the primary node.
+    /// Records that the coordination command of these subtasks returned 0. Once all subtasks of a
+    /// task have succeeded, sends the task's own command to the primary node.
     pub(in crate::state) fn coordinated(
         &mut self,
         step: &mut Step,
@@ -418,7 +459,8 @@ impl Cluster {
             let fits = |subtask: &&SubtaskRecord| {
                 matches!(subtask.place, SubtaskPlace::Assigned | SubtaskPlace::Running)
             };
-            let subtask = self.run_on(node, *attempt).and_then(|_| self.subtasks.get(&attempt.task));
+            let subtask =
+                self.run_on(node, *attempt).and_then(|_| self.subtasks.get(&attempt.task));
             let Some(subtask) = subtask.filter(fits) else { continue };
             let key = subtask.key;
             let task = subtask.task;
@@ -432,7 +474,8 @@ impl Cluster {
     fn pass_barrier(&mut self, step: &mut Step, key: TaskKey) {
         let (Some(task), Some(gang)) = (self.tasks.get(key), self.gangs.get(&key)) else { return };
         let TaskPlace::Coordinating { node, launched: false } = task.place else { return };
-        // `Ended` counts as success: if the subtask's coordination command had failed, the task would no longer be coordinating.
+        // `Ended` counts as success: if the subtask's coordination command had failed, the task
+        // would no longer be coordinating.
         let passed = |subtask: &SubtaskRecord| {
             matches!(subtask.place, SubtaskPlace::Coordinated | SubtaskPlace::Ended)
         };
@@ -440,7 +483,9 @@ impl Cluster {
             return;
         }
         let attempts = vec![task.attempt_ref()];
-        self.change_task(step, key, |task| task.place = TaskPlace::Coordinating { node, launched: true });
+        self.change_task(step, key, |task| {
+            task.place = TaskPlace::Coordinating { node, launched: true }
+        });
         step.event(Event::Launch { node, attempts });
     }
 
@@ -490,25 +535,33 @@ impl Cluster {
         self.note_unsaved(step, key, &end.outcome);
         let is_lost = end.outcome.is_cut_short();
         match was_coordinated {
-            // The coordination command's background processes have exited; the primary decides the task's result.
+            // The coordination command's background processes have exited; the primary decides the
+            // task's result.
             true if !is_lost => {}
             true => self.want_back(step, task, Ending::Recover),
             false => {
-                // Exit code 0 is unexpected here: a subtask whose command returns 0 is reported as coordinated and stays open.
+                // Exit code 0 is unexpected here: a subtask whose command returns 0 is reported as
+                // coordinated and stays open.
                 let outcome = match &end.outcome {
-                    AttemptOutcome::Exited { exit_code: 0, .. } => {
-                        AttemptOutcome::Lost { reason: "its coordination ended without a word".to_owned() }
-                    }
+                    AttemptOutcome::Exited { exit_code: 0, .. } => AttemptOutcome::Lost {
+                        reason: "its coordination ended without a word".to_owned(),
+                    },
                     other => other.clone(),
                 };
                 if self.tasks.get(task).is_some_and(has_nodes) {
-                    self.coordination_ended(step, task, number, &AttemptEnd { at: end.at, outcome });
+                    self.coordination_ended(
+                        step,
+                        task,
+                        number,
+                        &AttemptEnd { at: end.at, outcome },
+                    );
                 }
             }
         }
     }
 
-    /// Records that a subtask could not store the files that it changed in the job's folder. Its task may have ended already.
+    /// Records that a subtask could not store the files that it changed in the job's folder. Its
+    /// task may have ended already.
     fn note_unsaved(&mut self, step: &mut Step, key: TaskKey, outcome: &AttemptOutcome) {
         let job = self.subtasks.get(&key).and_then(|subtask| self.job(subtask.job));
         if let AttemptOutcome::Exited { upload: Some(failure), .. } = outcome
@@ -550,7 +603,8 @@ impl Cluster {
         });
     }
 
-    /// Ends the subtasks of a multi-node task that no longer holds its nodes: subtasks live only as long as the task's attempt.
+    /// Ends the subtasks of a multi-node task that no longer holds its nodes: subtasks live only as
+    /// long as the task's attempt.
     pub(in crate::state) fn settle_gang(&mut self, step: &mut Step, key: TaskKey) {
         self.settle_gang_end(step, key);
         if self.tasks.get(key).is_none_or(has_nodes) {
@@ -577,15 +631,17 @@ impl Cluster {
         }
     }
 
-    /// Requeues a multi-node task (by the returned verdict) if its command failed while one of its nodes was lost. Losing a node
-    /// can make the command fail long before that node's lease expires, so the failure does not count against the task.
+    /// Requeues a multi-node task (by the returned verdict) if its command failed while one of its
+    /// nodes was lost. Losing a node can make the command fail long before that node's lease
+    /// expires, so the failure does not count against the task.
     pub(in crate::state) fn judge_gang(
         &self,
         task: &TaskRecord,
         outcome: &AttemptOutcome,
     ) -> Option<Verdict> {
         let gang = self.gangs.get(&task.key)?;
-        let has_failed = matches!(outcome, AttemptOutcome::Exited { exit_code, .. } if *exit_code != 0);
+        let has_failed =
+            matches!(outcome, AttemptOutcome::Exited { exit_code, .. } if *exit_code != 0);
         let is_away = |key: &TaskKey| {
             let node = self.subtasks.get(key).and_then(|subtask| self.nodes.get(subtask.node));
             let host = node.and_then(|node| self.hosts.get(&node.record.host));
@@ -629,7 +685,8 @@ impl Cluster {
         }
     }
 
-    /// The number of nodes that a multi-node task needs at the same time; `None` for other tasks, including divided ones.
+    /// The number of nodes that a multi-node task needs at the same time; `None` for other tasks,
+    /// including divided ones.
     pub fn instances(&self, task: TaskKey) -> Option<u16> {
         let gang = self.gangs.get(&task)?;
         (!self.is_divided(task)).then_some(gang.record.instances)
@@ -638,7 +695,9 @@ impl Cluster {
     /// The subtasks from a task's latest assignment, the primary's first.
     pub fn subtasks_of(&self, task: TaskKey) -> impl Iterator<Item = &SubtaskRecord> {
         let gang = self.gangs.get(&task);
-        gang.into_iter().flat_map(|gang| gang.subtasks.values()).filter_map(|key| self.subtasks.get(key))
+        gang.into_iter()
+            .flat_map(|gang| gang.subtasks.values())
+            .filter_map(|key| self.subtasks.get(key))
     }
 
     pub fn subtask(&self, key: TaskKey) -> Option<&SubtaskRecord> {
@@ -649,7 +708,8 @@ impl Cluster {
         self.subtasks.values()
     }
 
-    /// Whether a node holds a subtask. If so, no task is prefetched there, because the subtask may take long.
+    /// Whether a node holds a subtask. If so, no task is prefetched there, because the subtask may
+    /// take long.
     pub fn has_subtasks(&self, node: NodeKey) -> bool {
         self.nodes.get(node).is_some_and(|node| !node.subtasks.is_empty())
     }

@@ -1,8 +1,9 @@
 //! Takes GPUs back from tasks that leave them idle, in pools with `--reclaim-idle`.
 //!
-//! Workers report since when each part of a task is idle: its own command, and its subtask on each machine. The planner then treats the
-//! task as a victim. A report may be outdated, so `MakeRoom` only asks the workers to look again, and the task ends once all have confirmed.
-//! A lost question or answer does no harm, because the next plan asks again.
+//! Workers report since when each part of a task is idle: its own command, and its subtask on each
+//! machine. The planner then treats the task as a victim. A report may be outdated, so `MakeRoom`
+//! only asks the workers to look again, and the task ends once all have confirmed. A lost question
+//! or answer does no harm, because the next plan asks again.
 
 use super::ends::Completion;
 use super::exits::FinalEnd;
@@ -12,8 +13,8 @@ use crate::state::records::{Ending, TaskPlace, TaskRecord};
 use crate::state::reply::{Outcome, Reply};
 use crate::state::step::Step;
 use lote_types::model::{
-    AccountId, AttemptRef, FailureInfo, IdleQuestion, IdleReport, IdleSpan, JobKey, NodeKey, TaskKey,
-    Timestamp,
+    AccountId, AttemptRef, FailureInfo, IdleQuestion, IdleReport, IdleSpan, JobKey, NodeKey,
+    TaskKey, Timestamp,
 };
 use lote_types::protocol::host::KillReason;
 use serde::{Deserialize, Serialize};
@@ -47,7 +48,8 @@ impl Cluster {
         self.task(key).filter(|task| matches!(task.place, TaskPlace::Running { .. }))
     }
 
-    /// Since when all parts of a task are idle, and when it may be ended; `None` if a part is busy or the rule does not apply.
+    /// Since when all parts of a task are idle, and when it may be ended; `None` if a part is busy
+    /// or the rule does not apply.
     pub fn idle_span(&self, task: &TaskRecord) -> Option<IdleSpan> {
         let parts = self.idle_tasks.get(&task.key)?;
         let job = self.jobs.get(&task.job).filter(|job| !job.record.spec.may_idle)?;
@@ -97,7 +99,8 @@ impl Cluster {
         node: NodeKey,
         report: &IdleReport,
     ) -> Reply {
-        let Some(&TaskRecord { key, account, .. }) = self.running_whole(node, report.attempt) else {
+        let Some(&TaskRecord { key, account, .. }) = self.running_whole(node, report.attempt)
+        else {
             return Ok(Outcome::Done);
         };
 
@@ -121,7 +124,9 @@ impl Cluster {
 
     fn reclaim_if_confirmed(&mut self, step: &mut Step, key: TaskKey, waiter: JobKey) {
         let Some((task, parts)) = self.task(key).zip(self.idle_tasks.get(&key)) else { return };
-        let Some((node, due)) = task.held_by().zip(self.reclaimable_from(task, waiter)) else { return };
+        let Some((node, due)) = task.held_by().zip(self.reclaimable_from(task, waiter)) else {
+            return;
+        };
         let is_confirmed = self.running_parts(task).all(|(_, attempt)| {
             let confirmed = parts.get(&attempt).and_then(|part| part.confirmed);
             confirmed.is_some_and(|at| due <= at && step.now.since_ms(at) <= IDLE_CONFIRMED_MS)
@@ -143,7 +148,12 @@ impl Cluster {
         step.event(Event::Kill { node, attempt, reason: KillReason::Idle });
     }
 
-    pub(in crate::state) fn forget_idle(&mut self, step: &mut Step, account: AccountId, task: TaskKey) {
+    pub(in crate::state) fn forget_idle(
+        &mut self,
+        step: &mut Step,
+        account: AccountId,
+        task: TaskKey,
+    ) {
         if self.idle_tasks.remove(&task).is_some() {
             step.delete(keys::idle(account, task));
         }

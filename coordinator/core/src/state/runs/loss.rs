@@ -16,12 +16,14 @@ enum Fate {
     Chosen(DeallocationOption),
     /// The node cannot work. It must end the runs, and their tasks run elsewhere.
     Recover,
-    /// The runs have certainly stopped. `asked`: a user's action stopped them. `late`: a result may still arrive.
+    /// The runs have certainly stopped. `asked`: a user's action stopped them. `late`: a result may
+    /// still arrive.
     Dead { asked: bool, late: bool, cause: RestartCause },
 }
 
 impl Fate {
-    /// Decides what happens to a node's runs. `leaving` is the deallocation option, if the node was asked to leave.
+    /// Decides what happens to a node's runs. `leaving` is the deallocation option, if the node was
+    /// asked to leave.
     fn of(work: NodeWork, leaving: Option<DeallocationOption>) -> Fate {
         match work {
             NodeWork::Leaving => leaving.map_or(Fate::Unchanged, Fate::Chosen),
@@ -54,7 +56,8 @@ impl Fate {
 }
 
 impl Cluster {
-    /// Ends a node's next batch of runs, after the task at `position`. Returns false if the command reached its record limit.
+    /// Ends a node's next batch of runs, after the task at `position`. Returns false if the command
+    /// reached its record limit.
     pub(in crate::state) fn node_slice(
         &mut self,
         step: &mut Step,
@@ -80,15 +83,17 @@ impl Cluster {
                 Fate::Unchanged => return true,
                 Fate::Chosen(option) => self.end_by_option(step, task, option),
                 Fate::Recover => self.want_back(step, task, Ending::Recover),
-                Fate::Dead { asked, late, cause } => self.attempt_is_dead(step, task, asked, late, cause),
+                Fate::Dead { asked, late, cause } => {
+                    self.attempt_is_dead(step, task, asked, late, cause)
+                }
             }
             *position = task.0;
         }
         true
     }
 
-    /// Ends the unfinished preparation and release tasks on a node that is leaving, unusable, lost or rebooted. Returns false if the
-    /// command reached its limit of changed records.
+    /// Ends the unfinished preparation and release tasks on a node that is leaving, unusable, lost
+    /// or rebooted. Returns false if the command reached its limit of changed records.
     fn end_chores_of(&mut self, step: &mut Step, node: NodeKey, work: NodeWork) -> bool {
         let Some(open) = self.nodes.get(node).map(|node| &node.open_chores) else { return true };
         let open: Vec<TaskKey> = open.iter().take(step.budget.saturating_add(1)).copied().collect();
@@ -110,8 +115,8 @@ impl Cluster {
         true
     }
 
-    /// Ends the subtasks on a node, and takes their multi-node tasks back from the other nodes. Skips a task whose primary is this node:
-    /// the node holds that task itself.
+    /// Ends the subtasks on a node, and takes their multi-node tasks back from the other nodes.
+    /// Skips a task whose primary is this node: the node holds that task itself.
     fn end_subtasks_of(&mut self, step: &mut Step, node: NodeKey, work: NodeWork, fate: Fate) {
         let Some(subtasks) = self.nodes.get(node).map(|node| node.subtasks.clone()) else { return };
         for key in subtasks {
@@ -140,8 +145,8 @@ impl Cluster {
         }
     }
 
-    /// Handles an attempt that has certainly stopped: requeues the task or, if it was terminated, treats its end as confirmed.
-    /// [`Fate::Dead`] explains `asked` and `late`.
+    /// Handles an attempt that has certainly stopped: requeues the task or, if it was terminated,
+    /// treats its end as confirmed. [`Fate::Dead`] explains `asked` and `late`.
     fn attempt_is_dead(
         &mut self,
         step: &mut Step,
@@ -155,12 +160,16 @@ impl Cluster {
             self.change_task(step, key, |task| task.ending = None);
             return;
         }
-        let running = matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
-        // Accept no late result from a multi-node task: the result is not valid without the task's other nodes.
+        let running =
+            matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. });
+        // Accept no late result from a multi-node task: the result is not valid without the task's
+        // other nodes.
         let late = late && !self.gangs.contains_key(&key);
-        let requeued = running && (asked || matches!(task.ending, Some(Ending::Requeue | Ending::Again)));
+        let requeued =
+            running && (asked || matches!(task.ending, Some(Ending::Requeue | Ending::Again)));
         if let Some(node) = task.held_by() {
-            // Fail a run-once task even if it was never reported as started: the report may have been lost with the host.
+            // Fail a run-once task even if it was never reported as started: the report may have
+            // been lost with the host.
             if self.runs_once(task) {
                 return self.fail_interrupted(step, key, None, step.now, cause);
             }
@@ -171,6 +180,8 @@ impl Cluster {
             };
             self.note_past(step, key, node, None, step.now, outcome);
         }
-        self.give_back(step, key, None, requeued, |task| task.ending = late.then_some(Ending::Lost));
+        self.give_back(step, key, None, requeued, |task| {
+            task.ending = late.then_some(Ending::Lost)
+        });
     }
 }

@@ -7,10 +7,13 @@ use crate::state::step::Step;
 use lote_types::model::{AttemptOutcome, NodeKey, RestartCause, TaskKey, Timestamp};
 
 impl PastOutcome {
-    /// Converts an attempt's outcome to its stored form; `None` for an outcome that always completes the task.
+    /// Converts an attempt's outcome to its stored form; `None` for an outcome that always
+    /// completes the task.
     pub(in crate::state) fn of(outcome: &AttemptOutcome) -> Option<PastOutcome> {
         match outcome {
-            AttemptOutcome::Exited { exit_code, .. } => Some(PastOutcome::Exited { exit_code: *exit_code }),
+            AttemptOutcome::Exited { exit_code, .. } => {
+                Some(PastOutcome::Exited { exit_code: *exit_code })
+            }
             AttemptOutcome::OverMemory { used_mib, limit_mib, .. } => {
                 Some(PastOutcome::OverMemory { used_mib: *used_mib, limit_mib: *limit_mib })
             }
@@ -32,15 +35,17 @@ impl PastOutcome {
             PastOutcome::Lost { .. } => Some(RestartCause::NodeFault),
             PastOutcome::HostLost => Some(RestartCause::HostLost),
             PastOutcome::OverMemory { .. } => Some(RestartCause::OverMemory),
-            PastOutcome::Interrupted(RestartCause::PrologFailed) | PastOutcome::CannotStart { .. } => None,
+            PastOutcome::Interrupted(RestartCause::PrologFailed)
+            | PastOutcome::CannotStart { .. } => None,
             PastOutcome::Interrupted(cause) => Some(*cause),
         }
     }
 }
 
 impl Cluster {
-    /// Stores the end of a task's latest attempt, when another attempt will follow. Call it before changing the task. `began` is the
-    /// attempt's start time, if the start was not reported earlier.
+    /// Stores the end of a task's latest attempt, when another attempt will follow. Call it before
+    /// changing the task. `began` is the attempt's start time, if the start was not reported
+    /// earlier.
     pub(in crate::state) fn note_past(
         &mut self,
         step: &mut Step,
@@ -51,9 +56,10 @@ impl Cluster {
         outcome: PastOutcome,
     ) {
         let Some(task) = self.tasks.get(key) else { return };
-        let reported = matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. })
-            .then_some(task.started)
-            .flatten();
+        let reported =
+            matches!(task.place, TaskPlace::Coordinating { .. } | TaskPlace::Running { .. })
+                .then_some(task.started)
+                .flatten();
         let started = began.or(reported);
         let name = self.nodes.get(node).map(|node| node.record.id.clone());
         let past = PastAttempt {

@@ -1,8 +1,11 @@
-//! Preemption: running tasks are requeued to make room for tasks of a higher priority (`jobs-and-tasks.md` §7.4).
+//! Preemption: running tasks are requeued to make room for tasks of a higher priority
+//! (`jobs-and-tasks.md` §7.4).
 //!
-//! A job manager that has to restart may evict any task of its own job or of a job of lower priority (§9).
+//! A job manager that has to restart may evict any task of its own job or of a job of lower
+//! priority (§9).
 //!
-//! The dispatcher chooses the victims. This module checks the choice when it is applied, by the same rule as the dispatcher.
+//! The dispatcher chooses the victims. This module checks the choice when it is applied, by the
+//! same rule as the dispatcher.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::Job;
@@ -42,14 +45,16 @@ impl Victim {
 }
 
 impl Cluster {
-    /// Returns the attempt as a preemption candidate if its job allows preemption. The task must be running, not ending and no job manager.
+    /// Returns the attempt as a preemption candidate if its job allows preemption. The task must be
+    /// running, not ending and no job manager.
     pub fn victim(&self, attempt: AttemptRef) -> Option<Victim> {
         let task = self.tasks.get(attempt.task)?;
         self.jobs.get(&task.job).filter(|job| job.record.spec.allow_task_preemption)?;
         self.to_put_back(attempt)
     }
 
-    /// Returns the attempt as a preemption candidate if the job manager task `manager` may evict it in order to restart.
+    /// Returns the attempt as a preemption candidate if the job manager task `manager` may evict it
+    /// in order to restart.
     pub fn evictable(&self, manager: TaskKey, attempt: AttemptRef) -> Option<Victim> {
         let manager = self.tasks.get(manager)?;
         let task = self.tasks.get(attempt.task)?;
@@ -57,8 +62,8 @@ impl Cluster {
         let job = self.jobs.get(&task.job)?;
         let waits = own.manager.is_some_and(|known| known.task == manager.key && known.ready);
         let may = manager.job == task.job || job.record.spec.priority < own.record.spec.priority;
-        let same_pool =
-            (own.record.account, &own.record.spec.pool) == (job.record.account, &job.record.spec.pool);
+        let same_pool = (own.record.account, &own.record.spec.pool)
+            == (job.record.account, &job.record.spec.pool);
         let starts_again = waits && manager.started.is_some();
         if starts_again && may && same_pool { self.to_put_back(attempt) } else { None }
     }
@@ -69,14 +74,16 @@ impl Cluster {
         manager: TaskKey,
         attempt: AttemptRef,
     ) -> Reply {
-        let is_old_enough = |victim: &Victim| step.now.since_ms(victim.started) >= PREEMPTED_AFTER_MS;
+        let is_old_enough =
+            |victim: &Victim| step.now.since_ms(victim.started) >= PREEMPTED_AFTER_MS;
         if self.evictable(manager, attempt).filter(is_old_enough).is_some() {
             self.want_back(step, attempt.task, Ending::Requeue);
         }
         Ok(Outcome::Done)
     }
 
-    /// Returns the attempt as a preemption candidate if its task is running, is not being ended, and is not a job manager task.
+    /// Returns the attempt as a preemption candidate if its task is running, is not being ended,
+    /// and is not a job manager task.
     fn to_put_back(&self, attempt: AttemptRef) -> Option<Victim> {
         let task = self.tasks.get(attempt.task).filter(|task| task.attempt == attempt.attempt)?;
         let job = self.jobs.get(&task.job)?;
@@ -95,30 +102,38 @@ impl Cluster {
 
     /// Whether a task with the start time `started` may be preempted for the waiting job `waiter`.
     ///
-    /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible task yields to a higher-priority job in
-    /// its account, and to every ordinary job but those of a lower priority there. Beyond its owner's limit it yields to these too, if they
-    /// are another person's. A job from before cluster version 12 yields only to ordinary jobs that waited when the task started.
+    /// A task with `allowTaskPreemption` yields to a higher-priority job in its pool. A preemptible
+    /// task yields to a higher-priority job in its account, and to every ordinary job but those of
+    /// a lower priority there. Beyond its owner's limit it yields to these too, if they are another
+    /// person's. A job from before cluster version 12 yields only to ordinary jobs that waited when
+    /// the task started.
     pub fn gives_way(&self, task: &TaskRecord, started: Timestamp, waiter: JobKey) -> bool {
-        let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else { return false };
-        let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else { return false };
+        let Some(job) = self.jobs.get(&task.job).filter(|job| job.may_be_preempted()) else {
+            return false;
+        };
+        let Some(waiter) = self.jobs.get(&waiter).filter(|waiter| waiter.may_start()) else {
+            return false;
+        };
         let own = &job.record;
         let other = &waiter.record;
-        let gives_way =
-            match (own.account == other.account).then(|| own.spec.priority.cmp(&other.spec.priority)) {
-                Some(Ordering::Less) => job.is_preemptible() || own.spec.pool == other.spec.pool,
-                Some(Ordering::Greater) => {
-                    !waiter.is_preemptible() && job.owner != waiter.owner && self.is_beyond_limit(task)
-                }
-                Some(Ordering::Equal) | None => {
-                    job.is_preemptible()
-                        && !waiter.is_preemptible()
-                        && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
-                }
-            };
+        let gives_way = match (own.account == other.account)
+            .then(|| own.spec.priority.cmp(&other.spec.priority))
+        {
+            Some(Ordering::Less) => job.is_preemptible() || own.spec.pool == other.spec.pool,
+            Some(Ordering::Greater) => {
+                !waiter.is_preemptible() && job.owner != waiter.owner && self.is_beyond_limit(task)
+            }
+            Some(Ordering::Equal) | None => {
+                job.is_preemptible()
+                    && !waiter.is_preemptible()
+                    && (self.yields_to_later_jobs(job) || waiter.waiting_since() <= started)
+            }
+        };
         gives_way && self.version() >= ClusterVersion::V11
     }
 
-    /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives way](Cluster::gives_way) to the job `waiter`.
+    /// Returns the attempt as a preemption candidate if it is running, and is idle or [gives
+    /// way](Cluster::gives_way) to the job `waiter`.
     pub fn victim_for(&self, attempt: AttemptRef, waiter: JobKey) -> Option<Victim> {
         let task = self.tasks.get(attempt.task)?;
         let victim = self.to_put_back(attempt)?;
@@ -137,8 +152,8 @@ impl Cluster {
             .map(|job| &job.record)
     }
 
-    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum time. Idle attempts are first
-    /// checked by their workers.
+    /// Requeues the attempts that may be preempted for a waiting job and have run for the minimum
+    /// time. Idle attempts are first checked by their workers.
     pub(in crate::state) fn make_room(
         &mut self,
         step: &mut Step,
@@ -148,7 +163,9 @@ impl Cluster {
         step.spend_all(attempts.len())?;
         for attempt in attempts {
             match self.victim_for(*attempt, waiter).filter(|victim| step.now >= victim.earliest()) {
-                Some(Victim { idle_until: Some(_), .. }) => self.ask_if_idle(step, attempt.task, waiter),
+                Some(Victim { idle_until: Some(_), .. }) => {
+                    self.ask_if_idle(step, attempt.task, waiter)
+                }
                 Some(_) => self.want_back(step, attempt.task, Ending::Requeue),
                 None => {}
             }
@@ -156,7 +173,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Requeues attempts on a node to make room for tasks of `priority`. Skips attempts that may not (or no longer) be preempted.
+    /// Requeues attempts on a node to make room for tasks of `priority`. Skips attempts that may
+    /// not (or no longer) be preempted.
     pub(in crate::state) fn preempt(
         &mut self,
         step: &mut Step,
@@ -167,9 +185,11 @@ impl Cluster {
         step.spend_all(attempts.len())?;
         for attempt in attempts {
             let may = |victim: &Victim| {
-                victim.priority < priority && step.now.since_ms(victim.started) >= PREEMPTED_AFTER_MS
+                victim.priority < priority
+                    && step.now.since_ms(victim.started) >= PREEMPTED_AFTER_MS
             };
-            if self.run_on(node, *attempt).is_some() && self.victim(*attempt).filter(may).is_some() {
+            if self.run_on(node, *attempt).is_some() && self.victim(*attempt).filter(may).is_some()
+            {
                 self.want_back(step, attempt.task, Ending::Requeue);
             }
         }

@@ -1,7 +1,8 @@
-//! Takes attempts of tasks back from their nodes: to return them to the queue, or to end them for good.
+//! Takes attempts of tasks back from their nodes: to return them to the queue, or to end them for
+//! good.
 //!
-//! A recall is only a request to the node. The task stays on its node until the node confirms the end, so that two attempts never run at
-//! once.
+//! A recall is only a request to the node. The task stays on its node until the node confirms the
+//! end, so that two attempts never run at once.
 
 use super::RunKind;
 use super::ends::Completion;
@@ -21,7 +22,8 @@ impl Cluster {
             self.give_back(step, key, None, false, |_| ());
             return;
         }
-        let (TaskPlace::Assigned { node, .. } | TaskPlace::Preparing { node, .. }) = task.place else {
+        let (TaskPlace::Assigned { node, .. } | TaskPlace::Preparing { node, .. }) = task.place
+        else {
             return;
         };
         if task.ending.is_some() {
@@ -41,7 +43,8 @@ impl Cluster {
     ) -> Reply {
         step.spend_all(attempts.len())?;
         for attempt in attempts {
-            let run = self.run_on(node, *attempt).filter(|run| run.is_held && run.kind == RunKind::Task);
+            let run =
+                self.run_on(node, *attempt).filter(|run| run.is_held && run.kind == RunKind::Task);
             let Some(task) = run.and_then(|_| self.tasks.get(attempt.task)) else { continue };
             if matches!(task.place, TaskPlace::Assigned { .. } | TaskPlace::Preparing { .. }) {
                 self.give_back(step, attempt.task, None, false, |_| ());
@@ -52,13 +55,20 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Asks a node to return an attempt, started or not. The task is requeued when the node reports the end.
+    /// Asks a node to return an attempt, started or not. The task is requeued when the node reports
+    /// the end.
     pub(in crate::state) fn want_back(&mut self, step: &mut Step, key: TaskKey, ending: Ending) {
         let Some(task) = self.tasks.get(key) else { return };
         if let TaskPlace::Preparing { launched: false, .. }
         | TaskPlace::Coordinating { launched: false, .. } = task.place
         {
-            self.give_back(step, key, None, matches!(ending, Ending::Requeue | Ending::Again), |_| ());
+            self.give_back(
+                step,
+                key,
+                None,
+                matches!(ending, Ending::Requeue | Ending::Again),
+                |_| (),
+            );
             return;
         }
         let (TaskPlace::Assigned { node, .. }
@@ -68,7 +78,9 @@ impl Cluster {
         else {
             return;
         };
-        if matches!(task.ending, Some(Ending::Requeue | Ending::Again)) || task.ending == Some(ending) {
+        if matches!(task.ending, Some(Ending::Requeue | Ending::Again))
+            || task.ending == Some(ending)
+        {
             return;
         }
         let attempt = task.attempt_ref();
@@ -76,8 +88,9 @@ impl Cluster {
         step.event(Event::Kill { node, attempt, reason: KillReason::Requeued });
     }
 
-    /// Terminates a task on request. The task is marked completed at once. If a node holds an attempt, the node is asked to kill
-    /// it, and no new attempt is assigned until the node confirms the end.
+    /// Terminates a task on request. The task is marked completed at once. If a node holds an
+    /// attempt, the node is asked to kill it, and no new attempt is assigned until the node
+    /// confirms the end.
     pub(in crate::state) fn end_task(&mut self, step: &mut Step, key: TaskKey, end: FinalEnd) {
         let Some(task) = self.tasks.get(key) else { return };
         let node = task.held_by();
@@ -97,7 +110,12 @@ impl Cluster {
     }
 
     /// Completes a waiting task whose start condition can no longer be met.
-    pub(in crate::state) fn skip_task(&mut self, step: &mut Step, key: TaskKey, failure: FailureInfo) {
+    pub(in crate::state) fn skip_task(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        failure: FailureInfo,
+    ) {
         let Some(task) = self.tasks.get(key) else { return };
         let attempt = task.attempt_ref();
         let ending = task.ending.filter(|ending| *ending == Ending::Closed);
@@ -128,18 +146,31 @@ impl Cluster {
         }
     }
 
-    /// Whether the task's job was submitted by a Slurm command. Such jobs exist from cluster version 11 on.
+    /// Whether the task's job was submitted by a Slurm command. Such jobs exist from cluster
+    /// version 11 on.
     pub(super) fn is_of_slurm(&self, task: TaskKey) -> bool {
-        self.tasks.get(task).and_then(|task| self.job(task.job)).is_some_and(|job| job.spec.slurm.is_some())
+        self.tasks
+            .get(task)
+            .and_then(|task| self.job(task.job))
+            .is_some_and(|job| job.spec.slurm.is_some())
     }
 
-    /// Terminates a task that is shown as running or preparing. Requeues a task that its node has not reported as started.
-    pub(in crate::state) fn end_if_running(&mut self, step: &mut Step, key: TaskKey, end: FinalEnd) {
+    /// Terminates a task that is shown as running or preparing. Requeues a task that its node has
+    /// not reported as started.
+    pub(in crate::state) fn end_if_running(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        end: FinalEnd,
+    ) {
         match self.tasks.get(key).map(|task| task.place) {
             Some(
-                TaskPlace::Preparing { .. } | TaskPlace::Coordinating { .. } | TaskPlace::Running { .. },
+                TaskPlace::Preparing { .. }
+                | TaskPlace::Coordinating { .. }
+                | TaskPlace::Running { .. },
             ) => self.end_task(step, key, end),
-            // Terminate an assigned Slurm task too: it may already be running, and its output must then show the cancellation.
+            // Terminate an assigned Slurm task too: it may already be running, and its output must
+            // then show the cancellation.
             Some(TaskPlace::Assigned { .. }) if end == FinalEnd::Ended && self.is_of_slurm(key) => {
                 self.end_task(step, key, end)
             }

@@ -15,8 +15,13 @@ use std::collections::BTreeMap;
 const RECENT_MAX: usize = 10;
 
 impl Cluster {
-    /// Checks that a task's attempt may still write output: its result would still be accepted, and `peer` is the host of its node.
-    pub(in crate::state) fn check_producer(&self, producer: &Producer, peer: &str) -> Result<(), Refusal> {
+    /// Checks that a task's attempt may still write output: its result would still be accepted, and
+    /// `peer` is the host of its node.
+    pub(in crate::state) fn check_producer(
+        &self,
+        producer: &Producer,
+        peer: &str,
+    ) -> Result<(), Refusal> {
         let host = self.nodes.get(producer.node).and_then(|node| self.hosts.get(&node.record.host));
         let is_its_host = host.is_some_and(|host| host.record.peer == peer);
         let run = self.run_on(producer.node, producer.attempt).filter(Run::accepts_result);
@@ -37,8 +42,9 @@ impl Cluster {
         if !self.nodes.contains_key(node) {
             return Err(RefusalCode::NodeNotFound.into());
         }
-        // Apply ends first, so that a slot reused within one report is free before it is taken again. If the report has separate
-        // entries for an attempt's start and end, the start time is applied with the end.
+        // Apply ends first, so that a slot reused within one report is free before it is taken
+        // again. If the report has separate entries for an attempt's start and end, the start time
+        // is applied with the end.
         let has_ends = reports.iter().any(|report| report.end.is_some());
         let starts = || reports.iter().filter(|report| report.end.is_none());
         let started: BTreeMap<_, _> =
@@ -60,7 +66,8 @@ impl Cluster {
         report: &AttemptReport,
         began: Option<Timestamp>,
     ) {
-        let run = self.run_on(node, report.attempt).filter(|run| run.is_held || run.accepts_result());
+        let run =
+            self.run_on(node, report.attempt).filter(|run| run.is_held || run.accepts_result());
         match run.map(|run| run.kind) {
             Some(RunKind::Task) => self.report_task(step, node, report, began),
             Some(RunKind::Chore) => self.report_chore(step, report),
@@ -69,7 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Applies a report on a task's current attempt. `began` is the attempt's start time, from this or another entry of the report.
+    /// Applies a report on a task's current attempt. `began` is the attempt's start time, from this
+    /// or another entry of the report.
     fn report_task(
         &mut self,
         step: &mut Step,
@@ -81,7 +89,8 @@ impl Cluster {
         let key = task.key;
         match (task.place, task.ending, &report.end) {
             (_, Some(Ending::Closed), Some(_)) => {
-                // Record the start time of a Slurm job that was cancelled before its start was reported, so that `sacct` shows the run.
+                // Record the start time of a Slurm job that was cancelled before its start was
+                // reported, so that `sacct` shows the run.
                 let started = report
                     .started
                     .min(task.ended)
@@ -98,7 +107,11 @@ impl Cluster {
                 Some(Ending::Requeue | Ending::Recover | Ending::Again),
                 None,
             ) => {}
-            (TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. }, _, None) => {
+            (
+                TaskPlace::Assigned { at, .. } | TaskPlace::Preparing { at, launched: true, .. },
+                _,
+                None,
+            ) => {
                 self.attempt_started(step, key, node, at, began);
             }
             (
@@ -108,7 +121,8 @@ impl Cluster {
             ) => {
                 let from = clamp(began.unwrap_or(end.at), at, step.now);
                 // An attempt that never started ends without passing through the running state.
-                let began = report.started.is_some() || matches!(end.outcome, AttemptOutcome::Exited { .. });
+                let began = report.started.is_some()
+                    || matches!(end.outcome, AttemptOutcome::Exited { .. });
                 self.attempt_ended(step, key, node, began.then_some(from), end);
             }
             (TaskPlace::Coordinating { launched: true, .. }, _, None) => {
@@ -118,7 +132,9 @@ impl Cluster {
                 let from = report.started.or(began).map(|at| at.min(step.now));
                 self.command_ended(step, key, node, from, end);
             }
-            (TaskPlace::Running { .. }, _, Some(end)) => self.command_ended(step, key, node, None, end),
+            (TaskPlace::Running { .. }, _, Some(end)) => {
+                self.command_ended(step, key, node, None, end)
+            }
             (TaskPlace::Ready | TaskPlace::Waiting { .. }, Some(Ending::Lost), Some(end))
                 if !end.outcome.is_cut_short() =>
             {
@@ -151,7 +167,8 @@ impl Cluster {
         let slots = self.tasks.get(key).map_or(0, |task| u32::from(task.slots));
         let Some(node) = self.nodes.get(node_key) else { return };
         if node.load.running_slots.saturating_add(slots) > u32::from(node.record.slots) {
-            // Ignore a start that would exceed the node's slots; the attempt's end is still accepted.
+            // Ignore a start that would exceed the node's slots; the attempt's end is still
+            // accepted.
             return;
         }
         self.note_start(step, node_key, key);

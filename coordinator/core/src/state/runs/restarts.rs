@@ -1,6 +1,8 @@
-//! Counts task restarts and records their causes, and fails a task that must not run twice. Since cluster version 11.
+//! Counts task restarts and records their causes, and fails a task that must not run twice. Since
+//! cluster version 11.
 //!
-//! The counters in the task's record are not enough: they follow the Batch API, which omits restarts caused by machine faults.
+//! The counters in the task's record are not enough: they follow the Batch API, which omits
+//! restarts caused by machine faults.
 
 use super::ends::Completion;
 use super::exits::FinalEnd;
@@ -10,7 +12,8 @@ use crate::state::records::{Ending, TaskRecord};
 use crate::state::step::Step;
 use crate::state::version::ClusterVersion;
 use lote_types::model::{
-    AccountId, Attempt, AttemptOutcome, JobState, NodeKey, RestartCause, SchedulingState, TaskKey, Timestamp,
+    AccountId, Attempt, AttemptOutcome, JobState, NodeKey, RestartCause, SchedulingState, TaskKey,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +42,10 @@ impl Cluster {
 
     /// Why the task's previous run ended.
     pub fn restart_cause(&self, task: TaskKey) -> Option<RestartCause> {
-        self.restarts.get(&task).filter(|restarts| restarts.count > 0).map(|restarts| restarts.cause)
+        self.restarts
+            .get(&task)
+            .filter(|restarts| restarts.count > 0)
+            .map(|restarts| restarts.cause)
     }
 
     pub(in crate::state) fn charged_until(&self, task: TaskKey) -> Timestamp {
@@ -47,8 +53,14 @@ impl Cluster {
     }
 
     /// Records a restart: the task's latest attempt has run, and another attempt will follow.
-    pub(in crate::state) fn count_restart(&mut self, step: &mut Step, key: TaskKey, cause: RestartCause) {
-        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V11) else {
+    pub(in crate::state) fn count_restart(
+        &mut self,
+        step: &mut Step,
+        key: TaskKey,
+        cause: RestartCause,
+    ) {
+        let Some(task) = self.tasks.get(key).filter(|_| self.version() >= ClusterVersion::V11)
+        else {
             return;
         };
         let restarts = Restarts {
@@ -63,10 +75,12 @@ impl Cluster {
         self.restarts.insert(key, restarts);
     }
 
-    /// Undoes `count_restart` for an attempt that continued after all. Returns whether a restart had been counted.
+    /// Undoes `count_restart` for an attempt that continued after all. Returns whether a restart
+    /// had been counted.
     pub(super) fn take_back_restart(&mut self, step: &mut Step, key: TaskKey) -> bool {
         let Some(task) = self.tasks.get(key) else { return false };
-        let counted = self.restarts.get_mut(&key).filter(|restarts| restarts.attempt == task.attempt);
+        let counted =
+            self.restarts.get_mut(&key).filter(|restarts| restarts.attempt == task.attempt);
         let Some(restarts) = counted else { return false };
         *restarts = Restarts {
             count: restarts.count.saturating_sub(1),
@@ -79,7 +93,12 @@ impl Cluster {
         true
     }
 
-    pub(in crate::state) fn forget_restarts(&mut self, step: &mut Step, account: AccountId, key: TaskKey) {
+    pub(in crate::state) fn forget_restarts(
+        &mut self,
+        step: &mut Step,
+        account: AccountId,
+        key: TaskKey,
+    ) {
         if self.restarts.remove(&key).is_some() {
             step.delete(keys::restarts(account, key));
         }
@@ -103,9 +122,13 @@ impl Cluster {
         match (task.ending, outcome) {
             (Some(Ending::Again), _) => RestartCause::Requeued,
             (_, AttemptOutcome::Interrupted { cause, .. }) => *cause,
-            (Some(Ending::Recover), _) | (_, AttemptOutcome::Lost { .. }) => RestartCause::NodeFault,
+            (Some(Ending::Recover), _) | (_, AttemptOutcome::Lost { .. }) => {
+                RestartCause::NodeFault
+            }
             (_, AttemptOutcome::OverMemory { .. }) => RestartCause::OverMemory,
-            _ if self.version() >= ClusterVersion::V12 && self.judge_gang(task, outcome).is_some() => {
+            _ if self.version() >= ClusterVersion::V12
+                && self.judge_gang(task, outcome).is_some() =>
+            {
                 RestartCause::HostLost
             }
             (_, AttemptOutcome::Exited { .. }) => RestartCause::Failed,

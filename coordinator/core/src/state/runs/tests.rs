@@ -1,4 +1,5 @@
-//! Tests the rules that tasks, subtasks, and preparation and release tasks share, once for each kind.
+//! Tests the rules that tasks, subtasks, and preparation and release tasks share, once for each
+//! kind.
 
 use super::{Run, RunKind};
 use crate::scheduling::LaunchBatch;

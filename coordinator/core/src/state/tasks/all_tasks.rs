@@ -1,7 +1,9 @@
-//! The records of all tasks. Most tasks in a cluster have ended, so ended tasks are packed: they take a few dozen bytes instead of
-//! hundreds. Packing is transparent to readers; a change unpacks the task's group.
+//! The records of all tasks. Most tasks in a cluster have ended, so ended tasks are packed: they
+//! take a few dozen bytes instead of hundreds. Packing is transparent to readers; a change unpacks
+//! the task's group.
 //!
-//! Packing is not part of the replicated state: coordinators may pack different tasks at different times.
+//! Packing is not part of the replicated state: coordinators may pack different tasks at different
+//! times.
 
 use super::packed::{GROUP_TASKS, Group, Packed};
 use crate::state::records::{TaskPlace, TaskRecord};
@@ -68,12 +70,16 @@ impl Tasks {
 
     pub fn get(&self, key: impl Borrow<TaskKey>) -> Option<&TaskRecord> {
         let key = *key.borrow();
-        self.loose.get(key).or_else(|| self.packed(key)?.get(key, || self.note_opened(Group::of(key))))
+        self.loose
+            .get(key)
+            .or_else(|| self.packed(key)?.get(key, || self.note_opened(Group::of(key))))
     }
 
-    /// The account and the job of an attempt's task; `None` if the task or the attempt number is unknown.
+    /// The account and the job of an attempt's task; `None` if the task or the attempt number is
+    /// unknown.
     ///
-    /// Each host's late report of usage touches many groups. Unpacking them would take a third of a busy leader's time.
+    /// Each host's late report of usage touches many groups. Unpacking them would take a third of a
+    /// busy leader's time.
     pub fn job_of(&self, AttemptRef { task, attempt }: AttemptRef) -> Option<(AccountId, JobKey)> {
         let common = self.packed(task).and_then(|packed| packed.common_job);
         if let Some(common) = common.filter(|common| attempt <= common.attempt) {
@@ -143,7 +149,8 @@ impl Tasks {
         }
     }
 
-    /// Packs ended tasks, and the groups that were unpacked for reading. `newest`: the last task that was added.
+    /// Packs ended tasks, and the groups that were unpacked for reading. `newest`: the last task
+    /// that was added.
     pub fn tidy(&mut self, newest: TaskKey) {
         while let Some(group) = self.changed.pop() {
             self.pack(group, group < Group::of(newest));
@@ -166,7 +173,8 @@ impl Tasks {
         }
     }
 
-    /// Packs a group's ended tasks. Waits until the unpacked ended tasks fill half a group, or all tasks of a full group have ended.
+    /// Packs a group's ended tasks. Waits until the unpacked ended tasks fill half a group, or all
+    /// tasks of a full group have ended.
     fn pack(&mut self, group: Group, is_full: bool) {
         let here = || group.keys().filter_map(|key| self.loose.get(key));
         let ended = here().filter(|task| has_ended(task)).count();
@@ -187,7 +195,8 @@ impl Tasks {
         self.packed.insert(group, packed);
     }
 
-    /// The unfinished tasks in key order; `None` if finding them would read more than `most` records.
+    /// The unfinished tasks in key order; `None` if finding them would read more than `most`
+    /// records.
     pub fn open(&self, most: usize) -> Option<impl Iterator<Item = &TaskRecord>> {
         let is_open = |task: &&TaskRecord| !matches!(task.place, TaskPlace::Completed { .. });
         (self.loose.len() <= most).then(|| self.loose.values().filter(is_open))
@@ -201,8 +210,10 @@ impl Tasks {
     /// Iterates over the tasks in key order, starting at `key`.
     pub fn from(&self, key: TaskKey) -> impl Iterator<Item = &TaskRecord> {
         let group = Group::of(key);
-        let packed = self.packed.since_page_of(group).skip_while(move |packed| packed.group < group);
-        let packed = packed.flat_map(move |packed| packed.open(move || self.note_opened(packed.group)));
+        let packed =
+            self.packed.since_page_of(group).skip_while(move |packed| packed.group < group);
+        let packed =
+            packed.flat_map(move |packed| packed.open(move || self.note_opened(packed.group)));
         let packed = packed.skip_while(move |task| task.key < key);
         let loose = self.loose.since_page_of(key).skip_while(move |task| task.key < key);
         let mut loose = loose.peekable();

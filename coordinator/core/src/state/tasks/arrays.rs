@@ -1,8 +1,10 @@
-//! Task arrays: one task template, stored once and run for each number of a range (`docs/development/decisions/0019`).
+//! Task arrays: one task template, stored once and run for each number of a range
+//! (`docs/development/decisions/0019`).
 //!
-//! In memory an array task is an ordinary record, and every rule treats it as one. Only its storage differs: the array's row holds the
-//! shared data, and a segment (a *stretch* in the code: up to a thousand tasks added together) records that the task exists. The task gets
-//! its own row when it first changes; one bit in the segment marks that the task has its own row or was removed.
+//! In memory an array task is an ordinary record, and every rule treats it as one. Only its storage
+//! differs: the array's row holds the shared data, and a segment (a *stretch* in the code: up to a
+//! thousand tasks added together) records that the task exists. The task gets its own row when it
+//! first changes; one bit in the segment marks that the task has its own row or was removed.
 
 use super::check_ties;
 use crate::state::cluster::{Cluster, LoadError};
@@ -15,8 +17,8 @@ use crate::state::records::{TaskPlace, TaskRecord};
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
 use crate::state::step::{RECORDS_MAX, Step};
 use lote_types::model::{
-    AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource, TaskConstraints, TaskId,
-    TaskKey, TaskTies,
+    AccountId, EnvironmentSetting, JobId, JobKey, NodeKey, OutputTo, ResourceSource,
+    TaskConstraints, TaskId, TaskKey, TaskTies,
 };
 use lote_types::spec::TaskSpec;
 use lote_types::typed::lists::fill_plain;
@@ -34,7 +36,8 @@ const INDEX: &str = "LOTE_ARRAY_INDEX";
 const PLACEHOLDER: &str = "{}";
 
 impl SteppedRange {
-    /// The last number; `None` if there are no numbers, or the last is too large for a dependency range (`i32`).
+    /// The last number; `None` if there are no numbers, or the last is too large for a dependency
+    /// range (`i32`).
     pub fn last(self) -> Option<u32> {
         let steps = self.count.checked_sub(1)?;
         let last = self.step.checked_mul(steps)?.checked_add(self.first)?;
@@ -45,7 +48,8 @@ impl SteppedRange {
         self.first.saturating_add(self.step.saturating_mul(place))
     }
 
-    /// The position in this sequence of the task id `id`, read as a number; `None` if the sequence does not contain it.
+    /// The position in this sequence of the task id `id`, read as a number; `None` if the sequence
+    /// does not contain it.
     fn place_of(self, id: &TaskId) -> Option<u32> {
         let beyond = u32::try_from(canonical(id)?).ok()?.checked_sub(self.first)?;
         let place = beyond.checked_div(self.step)?;
@@ -58,8 +62,9 @@ impl TaskArray {
         Some(&self.task.ties).filter(|ties| !ties.is_empty()).cloned().map(Arc::new)
     }
 
-    /// The spec of the task at `place`: its number replaces `{}` in the command line, in the names of input files and in output paths. The
-    /// spec is computed on each read and is not part of the state.
+    /// The spec of the task at `place`: its number replaces `{}` in the command line, in the names
+    /// of input files and in output paths. The spec is computed on each read and is not part of the
+    /// state.
     fn spec(&self, place: u32) -> TaskSpec {
         let id = TaskId::of_number(self.numbers.at(place));
         let fill = |text: &mut String| {
@@ -75,7 +80,8 @@ impl TaskArray {
             fill(&mut file.file_path);
             match &mut file.source {
                 ResourceSource::HttpUrl(url) => fill(url),
-                ResourceSource::ContainerUrl { prefix, .. } | ResourceSource::AutoStorage { prefix, .. } => {
+                ResourceSource::ContainerUrl { prefix, .. }
+                | ResourceSource::AutoStorage { prefix, .. } => {
                     fill(prefix);
                 }
                 _ => {}
@@ -88,7 +94,8 @@ impl TaskArray {
             spec.others.set(OutputTo::MEMBER, json!(to));
         }
         spec.environment.retain(|setting| setting.name != INDEX);
-        spec.environment.push(EnvironmentSetting { name: INDEX.to_owned(), value: id.as_str().to_owned() });
+        spec.environment
+            .push(EnvironmentSetting { name: INDEX.to_owned(), value: id.as_str().to_owned() });
         spec.id = id;
         spec.fill_outputs();
         spec
@@ -121,8 +128,8 @@ pub(in crate::state) struct ArraySegmentRecord {
     version: Version,
     /// Whether the tasks had to wait for dependencies when they were added.
     dependent: bool,
-    /// One bit per task, starting at the lowest bit of the first byte: set if the task has its own row or was removed. Trailing zero bytes
-    /// are omitted.
+    /// One bit per task, starting at the lowest bit of the first byte: set if the task has its own
+    /// row or was removed. Trailing zero bytes are omitted.
     apart: Vec<u8>,
 }
 
@@ -211,28 +218,37 @@ impl Arrays {
         Some((stretch.record.offset(task)?, stretch))
     }
 
-    /// Marks an array task as having its own row. Returns the key of its segment, or `None` if the task was already marked.
+    /// Marks an array task as having its own row. Returns the key of its segment, or `None` if the
+    /// task was already marked.
     pub fn set_apart(&mut self, task: TaskKey) -> Option<TaskKey> {
         let (offset, stretch) = self.stretch_mut(task)?;
         stretch.record.set_apart(offset).then_some(stretch.record.first)
     }
 
-    /// Whether an array has no tasks. Assumes that the task keys of different arrays do not interleave.
+    /// Whether an array has no tasks. Assumes that the task keys of different arrays do not
+    /// interleave.
     fn has_none(&self, array: TaskKey) -> bool {
         let next = self.stretches.range((Bound::Included(array), Bound::Unbounded)).next();
         next.is_none_or(|(_, stretch)| stretch.record.array != array)
     }
 
     /// Checks the invariants of the arrays, for [`crate::state::invariants`].
-    pub(in crate::state) fn check(&self, cluster: &Cluster, is_growing: bool) -> Result<(), String> {
+    pub(in crate::state) fn check(
+        &self,
+        cluster: &Cluster,
+        is_growing: bool,
+    ) -> Result<(), String> {
         for ArraySegment { record, alive } in self.stretches.values() {
-            let array = self.arrays.get(&record.array).ok_or_else(|| format!("{record:?} has no array"))?;
+            let array =
+                self.arrays.get(&record.array).ok_or_else(|| format!("{record:?} has no array"))?;
             let mut found = 0;
             for offset in 0..record.count {
                 let task = cluster.task(record.key(offset));
                 found += u32::from(task.is_some());
                 if !record.is_apart(offset) && task != Some(&record.task(array, offset)) {
-                    return Err(format!("{task:?} has no row and is not as it was added, in {record:?}"));
+                    return Err(format!(
+                        "{task:?} has no row and is not as it was added, in {record:?}"
+                    ));
                 }
             }
             if found != *alive || found == 0 {
@@ -250,17 +266,21 @@ fn refuse(code: RefusalCode, detail: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal::new(code).because(detail))
 }
 
-/// Validates an array's number range (not empty, not too long, numbers not too large) and refuses unsupported task settings.
+/// Validates an array's number range (not empty, not too long, numbers not too large) and refuses
+/// unsupported task settings.
 fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
     let invalid = |detail: String| refuse(RefusalCode::InvalidPropertyValue, detail);
     let numbers = array.numbers;
     if numbers.count > ARRAY_MAX {
-        return invalid(format!("these are {} tasks; an array has at most {ARRAY_MAX}", numbers.count));
+        return invalid(format!(
+            "these are {} tasks; an array has at most {ARRAY_MAX}",
+            numbers.count
+        ));
     }
     let Some(last) = numbers.last().filter(|_| numbers.step > 0) else {
         return invalid(format!(
-            "{} numbers from {} on in steps of {}: there must be one at least, the step must be at least 1, and the last \
-             at most {}",
+            "{} numbers from {} on in steps of {}: there must be one at least, the step must be \
+             at least 1, and the last at most {}",
             numbers.count,
             numbers.first,
             numbers.step,
@@ -269,7 +289,8 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
     };
     if array.task.spec.multi_instance.is_some() {
         return invalid(
-            "tasks of an array run on one node each; add multi-instance tasks one by one".to_owned(),
+            "tasks of an array run on one node each; add multi-instance tasks one by one"
+                .to_owned(),
         );
     }
     let on = &array.task.ties.depends_on;
@@ -288,10 +309,15 @@ fn check_shape(array: &TaskArray) -> Result<(), Refusal> {
 
 impl Cluster {
     /// Refuses an array that the job cannot accept.
-    pub(in crate::state) fn check_array(&self, job: &Job, array: &TaskArray) -> Result<(), Refusal> {
+    pub(in crate::state) fn check_array(
+        &self,
+        job: &Job,
+        array: &TaskArray,
+    ) -> Result<(), Refusal> {
         check_shape(array)?;
         if self.cursors.contains_key(&CursorKey::Array(job.record.key)) {
-            let detail = "another array is being added to the job; try again when all of its tasks are there";
+            let detail = "another array is being added to the job; try again when all of its \
+                          tasks are there";
             return refuse(RefusalCode::OperationInvalidForCurrentState, detail);
         }
         let numbers = array.numbers;
@@ -302,12 +328,14 @@ impl Cluster {
         for id in special.into_iter().flatten().filter(|id| numbers.place_of(id).is_some()) {
             job.check_task_id(id)?;
         }
-        // For a large array in a large job, only the first ids are checked now; `array_slice` handles the rest.
+        // For a large array in a large job, only the first ids are checked now; `array_slice`
+        // handles the rest.
         let taken = if numbers.count as usize > RECORDS_MAX && job.tasks.len() <= RECORDS_MAX {
             job.tasks.iter().map(|(id, _)| id).find(|id| numbers.place_of(id).is_some())
         } else {
-            let mut ids =
-                (0..numbers.count).take(RECORDS_MAX).map(|place| TaskId::of_number(numbers.at(place)));
+            let mut ids = (0..numbers.count)
+                .take(RECORDS_MAX)
+                .map(|place| TaskId::of_number(numbers.at(place)));
             ids.find(|id| job.tasks.has(id))
         };
         if let Some(taken) = taken {
@@ -318,7 +346,12 @@ impl Cluster {
         check_ties(&job.record, &array.task.ties)
     }
 
-    pub(in crate::state) fn add_array(&mut self, step: &mut Step, job: &JobId, array: &TaskArray) -> Reply {
+    pub(in crate::state) fn add_array(
+        &mut self,
+        step: &mut Step,
+        job: &JobId,
+        array: &TaskArray,
+    ) -> Reply {
         let key = self.job_takes_tasks(step, job)?;
         let job = self.jobs.get(&key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
         self.check_array(job, array)?;
@@ -340,16 +373,27 @@ impl Cluster {
             numbers: array.numbers,
             task: self.with_slurm_numbers(job_key, &array.task).into_owned(),
         };
-        let job = self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
-        let record =
-            ArrayRecord { key, account: job.record.account, job: job_key, array, constraints, affinity };
+        let job =
+            self.jobs.get_mut(&job_key).ok_or_else(|| Refusal::new(RefusalCode::JobNotFound))?;
+        let record = ArrayRecord {
+            key,
+            account: job.record.account,
+            job: job_key,
+            array,
+            constraints,
+            affinity,
+        };
         step.put_array(&record);
         job.arrays.arrays.insert(key, Arc::new(record));
-        self.advance(step, CursorRecord { key: CursorKey::Array(job_key), position: 0, work: Work::Array });
+        self.advance(
+            step,
+            CursorRecord { key: CursorKey::Array(job_key), position: 0, work: Work::Array },
+        );
         Ok(Outcome::Done)
     }
 
-    /// Creates the next segment of tasks of the array being added, skipping ids that exist. Returns whether the array is complete.
+    /// Creates the next segment of tasks of the array being added, skipping ids that exist. Returns
+    /// whether the array is complete.
     pub(in crate::state) fn array_slice(
         &mut self,
         step: &mut Step,
@@ -361,7 +405,8 @@ impl Cluster {
         let Some(array) = last.cloned() else { return true };
         let numbers = array.array.numbers;
         let place = u32::try_from(*position).unwrap_or(u32::MAX);
-        let count = numbers.count.saturating_sub(place).min(u32::try_from(step.budget).unwrap_or(u32::MAX));
+        let count =
+            numbers.count.saturating_sub(place).min(u32::try_from(step.budget).unwrap_or(u32::MAX));
         if count == 0 {
             return place >= numbers.count;
         }
@@ -396,8 +441,10 @@ impl Cluster {
             {
                 job.dependencies.enter(key, ties.clone());
             }
-            // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied dependencies reach them last.
-            record.dependent = self.place_by_dependencies(step, job_key, key) == TaskPlace::Dependent;
+            // One `dependent` flag serves the whole segment: its tasks are the newest, so satisfied
+            // dependencies reach them last.
+            record.dependent =
+                self.place_by_dependencies(step, job_key, key) == TaskPlace::Dependent;
             let task = record.task(&array, offset);
             if let Some(job) = self.jobs.get_mut(&job_key) {
                 job.note_manager(&task.id, key, task.created);
@@ -434,7 +481,8 @@ impl Cluster {
         }
     }
 
-    /// Removes `array` (default: the job's last array) if it has no tasks and is not still being added.
+    /// Removes `array` (default: the job's last array) if it has no tasks and is not still being
+    /// added.
     pub(in crate::state) fn drop_empty_array(
         &mut self,
         step: &mut Step,
@@ -444,18 +492,29 @@ impl Cluster {
         let is_growing = self.cursors.contains_key(&CursorKey::Array(job_key));
         let Some(job) = self.jobs.get_mut(&job_key) else { return };
         let last = job.arrays.arrays.keys().next_back().copied();
-        let Some(array) = array.or(last).filter(|array| !is_growing || Some(*array) != last) else { return };
+        let Some(array) = array.or(last).filter(|array| !is_growing || Some(*array) != last) else {
+            return;
+        };
         if job.arrays.has_none(array) && job.arrays.arrays.remove(&array).is_some() {
             step.delete(keys::array(job.record.account, array));
         }
     }
 
     /// Removes a task from its array, and returns which rows the task has.
-    pub(in crate::state) fn leave_array(&mut self, step: &mut Step, task: &TaskRecord) -> StoredTaskRows {
+    pub(in crate::state) fn leave_array(
+        &mut self,
+        step: &mut Step,
+        task: &TaskRecord,
+    ) -> StoredTaskRows {
         let Some(job) = self.jobs.get_mut(&task.job) else { return StoredTaskRows::All };
-        let Some((offset, stretch)) = job.arrays.stretch_mut(task.key) else { return StoredTaskRows::All };
-        let rows =
-            if stretch.record.set_apart(offset) { StoredTaskRows::None } else { StoredTaskRows::Record };
+        let Some((offset, stretch)) = job.arrays.stretch_mut(task.key) else {
+            return StoredTaskRows::All;
+        };
+        let rows = if stretch.record.set_apart(offset) {
+            StoredTaskRows::None
+        } else {
+            StoredTaskRows::Record
+        };
         stretch.alive = stretch.alive.saturating_sub(1);
         let first = stretch.record.first;
         let array = stretch.record.array;
@@ -479,21 +538,24 @@ impl Cluster {
         }
     }
 
-    /// Loads arrays and recreates their tasks that have no rows. All tasks with rows must already be loaded.
+    /// Loads arrays and recreates their tasks that have no rows. All tasks with rows must already
+    /// be loaded.
     pub(in crate::state) fn load_arrays(
         &mut self,
         arrays: Vec<ArrayRecord>,
         stretches: Vec<ArraySegmentRecord>,
     ) -> Result<(), LoadError> {
-        let lost =
-            |what: &dyn std::fmt::Debug| LoadError::Inconsistent(format!("nothing has this: {what:?}"));
+        let lost = |what: &dyn std::fmt::Debug| {
+            LoadError::Inconsistent(format!("nothing has this: {what:?}"))
+        };
         for array in arrays {
             let job = self.jobs.get_mut(&array.job).ok_or_else(|| lost(&array))?;
             job.arrays.arrays.insert(array.key, Arc::new(array));
         }
         for record in stretches {
             let job = self.jobs.get_mut(&record.job).ok_or_else(|| lost(&record))?;
-            let array = job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| lost(&record))?;
+            let array =
+                job.arrays.arrays.get(&record.array).cloned().ok_or_else(|| lost(&record))?;
             if record.count as usize > RECORDS_MAX {
                 return Err(LoadError::Inconsistent(format!(
                     "more tasks than are added at once: {record:?}"
@@ -518,7 +580,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// The spec of a task of an array. `None`: the task belongs to no array, and its spec has a row.
+    /// The spec of a task of an array. `None`: the task belongs to no array, and its spec has a
+    /// row.
     pub fn array_task_spec(&self, task: TaskKey) -> Option<TaskSpec> {
         let arrays = &self.jobs.get(&self.tasks.get(task)?.job)?.arrays;
         let (offset, stretch) = arrays.stretch_of(task)?;
@@ -543,6 +606,7 @@ impl Cluster {
     pub fn array_left(&self, job: JobKey) -> u64 {
         let Some(cursor) = self.cursors.get(&CursorKey::Array(job)) else { return 0 };
         let array = self.jobs.get(&job).and_then(|job| job.arrays.arrays.values().next_back());
-        array.map_or(0, |array| u64::from(array.array.numbers.count).saturating_sub(cursor.position))
+        array
+            .map_or(0, |array| u64::from(array.array.numbers.count).saturating_sub(cursor.position))
     }
 }

@@ -1,8 +1,10 @@
-//! Cleanup of directories on nodes. The directories of a job's preparations stay for their retention time, counted from the end
-//! of the job, because tasks and the release may use their files (`task-execution.md` §11, §16).
+//! Cleanup of directories on nodes. The directories of a job's preparations stay for their
+//! retention time, counted from the end of the job, because tasks and the release may use their
+//! files (`task-execution.md` §11, §16).
 //!
-//! Hosts are notified when the retention expires and when a task is deleted. A host may miss the message, or may have run only an
-//! earlier attempt, so each host periodically reports the directories that it keeps ([`Cluster::leftovers`]).
+//! Hosts are notified when the retention expires and when a task is deleted. A host may miss the
+//! message, or may have run only an earlier attempt, so each host periodically reports the
+//! directories that it keeps ([`Cluster::leftovers`]).
 
 use crate::state::cluster::{Cluster, Event};
 use crate::state::index::Deadline;
@@ -13,10 +15,12 @@ use crate::state::runs::chores::directory;
 use crate::state::step::{RECORDS_MAX, Step};
 use lote_types::model::{HostKey, JobId, JobKey, JobState, NodeKey, TaskKey, Timestamp};
 
-/// Sorts after every node key. In `preparations_removed` it means that the directories are removed on all nodes.
+/// Sorts after every node key. In `preparations_removed` it means that the directories are removed
+/// on all nodes.
 const ALL: NodeKey = NodeKey(u32::MAX);
 
-/// The deadline for removing the directories of a job's preparations, unless they are already removed.
+/// The deadline for removing the directories of a job's preparations, unless they are already
+/// removed.
 pub(in crate::state) fn removal(record: &JobRecord) -> Option<(Timestamp, Deadline)> {
     let ended = record.ended.filter(|_| record.state == JobState::Completed)?;
     let kept_ms = record.spec.preparation.as_ref()?.constraints.retention.as_limit_ms()?;
@@ -25,14 +29,17 @@ pub(in crate::state) fn removal(record: &JobRecord) -> Option<(Timestamp, Deadli
 }
 
 impl Cluster {
-    /// Returns the tasks in `kept` (as a host reported them for a node) whose directories may be removed.
+    /// Returns the tasks in `kept` (as a host reported them for a node) whose directories may be
+    /// removed.
     pub fn leftovers(&self, host: HostKey, node: NodeKey, kept: &[TaskKey]) -> Vec<TaskKey> {
         let is_its_node = self.nodes.get(node).is_some_and(|node| node.record.host == host);
         let kept = kept.iter().copied().filter(|_| is_its_node);
-        kept.filter(|task| self.tasks.get(*task).is_none() && !self.keeps_chore(node, *task)).collect()
+        kept.filter(|task| self.tasks.get(*task).is_none() && !self.keeps_chore(node, *task))
+            .collect()
     }
 
-    /// Whether the job named `job` is completed (including its release tasks) or deleted. False if `node` is not on `host`.
+    /// Whether the job named `job` is completed (including its release tasks) or deleted. False if
+    /// `node` is not on `host`.
     pub fn has_job_ended(&self, host: HostKey, node: NodeKey, job: &str) -> bool {
         self.node(node).is_some_and(|node| node.host == host)
             && self.job_on_node(node, job).is_none_or(|job| job.state == JobState::Completed)
@@ -50,7 +57,8 @@ impl Cluster {
         chore.kind == ChoreKind::Release || removed < Some(node)
     }
 
-    /// Tells nodes to remove the directories of a job's preparation tasks. Returns `Fenced` (outdated) if the retention has not expired.
+    /// Tells nodes to remove the directories of a job's preparation tasks. Returns `Fenced`
+    /// (outdated) if the retention has not expired.
     pub(in crate::state) fn remove_preparations(&mut self, step: &mut Step, key: JobKey) -> Reply {
         let job = self.jobs.get(&key).ok_or(RefusalCode::Fenced)?;
         let due = removal(&job.record).filter(|(at, _)| *at <= step.now);
@@ -65,7 +73,8 @@ impl Cluster {
                 step.event(Event::Clean { node: *node, directory });
             }
         }
-        let upto = chores.last().filter(|_| chores.len() == RECORDS_MAX).map_or(ALL, |(node, _)| *node);
+        let upto =
+            chores.last().filter(|_| chores.len() == RECORDS_MAX).map_or(ALL, |(node, _)| *node);
         let Some(job) = self.jobs.get_mut(&key) else { return Ok(Outcome::Done) };
         job.record.preparations_removed = Some(upto);
         job.store(step, JobChange::PreparationsRemoved);

@@ -1,4 +1,5 @@
-//! Compresses ended tasks to a few dozen bytes each, by storing each row as its difference from the previous row.
+//! Compresses ended tasks to a few dozen bytes each, by storing each row as its difference from the
+//! previous row.
 
 use crate::state::packing::{Text, put_text, take_text};
 use crate::state::records::TaskRecord;
@@ -7,7 +8,8 @@ use lote_types::model::{AccountId, Attempt, JobKey, TaskId, TaskKey};
 use lote_types::protocol::codec;
 use std::sync::OnceLock;
 
-/// The number of consecutive task keys that are packed together. It is smaller in tests, which have few tasks.
+/// The number of consecutive task keys that are packed together. It is smaller in tests, which have
+/// few tasks.
 pub(super) const GROUP_TASKS: u64 = if cfg!(test) { 4 } else { 64 };
 
 /// The number of a group of consecutive task keys.
@@ -36,7 +38,8 @@ pub(super) struct CommonJob {
 
 impl CommonJob {
     fn of(records: &[TaskRecord]) -> Option<CommonJob> {
-        let TaskRecord { account, job, attempt, .. } = *records.iter().min_by_key(|task| task.attempt)?;
+        let TaskRecord { account, job, attempt, .. } =
+            *records.iter().min_by_key(|task| task.attempt)?;
         records.iter().all(|task| task.job == job).then_some(CommonJob { account, job, attempt })
     }
 }
@@ -64,7 +67,8 @@ impl Packed {
     pub fn new(group: Group, records: &[TaskRecord]) -> Result<Packed, codec::Error> {
         let mut bytes = Vec::with_capacity(records.len() * 64);
         let mut has = 0;
-        // Encode names separately: a longer name would shift the rest of the row and spoil the delta.
+        // Encode names separately: a longer name would shift the rest of the row and spoil the
+        // delta.
         let mut name = Text::new();
         let mut row = Text::new();
         let unnamed = TaskId::of_number(0);
@@ -80,7 +84,14 @@ impl Packed {
         }
 
         let common_job = CommonJob::of(records);
-        Ok(Packed { group, common_job, packed: has, has, bytes: bytes.into(), records: OnceLock::new() })
+        Ok(Packed {
+            group,
+            common_job,
+            packed: has,
+            has,
+            bytes: bytes.into(),
+            records: OnceLock::new(),
+        })
     }
 
     pub fn has(&self, task: TaskKey) -> bool {
@@ -112,7 +123,8 @@ impl Packed {
         std::iter::from_fn(next).collect()
     }
 
-    /// The records, which stay unpacked until [`Packed::close`]. `is_first` is called if this call unpacks them.
+    /// The records, which stay unpacked until [`Packed::close`]. `is_first` is called if this call
+    /// unpacks them.
     pub fn open(&self, is_first: impl FnOnce()) -> impl Iterator<Item = &TaskRecord> {
         self.records(is_first).iter().filter(|record| self.has(record.key))
     }

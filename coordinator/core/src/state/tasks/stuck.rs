@@ -1,7 +1,8 @@
-//! Finds tasks that will wait for ever unless a user intervenes, and summarises what a job's tasks wait for.
+//! Finds tasks that will wait for ever unless a user intervenes, and summarises what a job's tasks
+//! wait for.
 //!
-//! Azure accepts such tasks, so Lote does not refuse them; it reports them on request. Only cases that can be found by reading a
-//! few records are detected.
+//! Azure accepts such tasks, so Lote does not refuse them; it reports them on request. Only cases
+//! that can be found by reading a few records are detected.
 
 use crate::state::cluster::Cluster;
 use crate::state::index::Job;
@@ -26,7 +27,8 @@ pub enum NeverStarts {
     TooLarge { needs: u16, slots: u16, pool: PoolId },
     /// A task that this task depends on has ended without satisfying the dependency.
     Blocked { on: Dependency },
-    /// The task depends on an id that no ordinary task can have: the job's preparation or release task uses it.
+    /// The task depends on an id that no ordinary task can have: the job's preparation or release
+    /// task uses it.
     Taken { id: TaskId },
     /// The task depends on itself; `through` lists the first tasks of the cycle.
     Circle { through: Vec<TaskId> },
@@ -37,18 +39,20 @@ impl fmt::Display for NeverStarts {
         match self {
             NeverStarts::TooLarge { needs, slots, pool } => write!(
                 f,
-                "it needs {needs} slots, and nodes of pool `{pool}` have {slots}: only another pool or fewer required \
-                 slots help"
+                "it needs {needs} slots, and nodes of pool `{pool}` have {slots}: only another \
+                 pool or fewer required slots help"
             ),
             NeverStarts::Blocked { on } => {
                 write!(
                     f,
-                    "it depends on {on}, which ended without satisfying it: only its reactivation helps"
+                    "it depends on {on}, which ended without satisfying it: only its reactivation \
+                     helps"
                 )
             }
             NeverStarts::Taken { id } => write!(
                 f,
-                "it depends on `{id}`, which is the id of the job's preparation or release, so that no task can have it"
+                "it depends on `{id}`, which is the id of the job's preparation or release, so \
+                 that no task can have it"
             ),
             NeverStarts::Circle { through } => {
                 let names: Vec<String> = through.iter().map(|id| format!("`{id}`")).collect();
@@ -79,7 +83,9 @@ impl Cluster {
         let job = self.jobs.get(&task.job)?;
         match task.place {
             TaskPlace::Ready | TaskPlace::Waiting { .. } => self.never_fits(job, task),
-            TaskPlace::Dependent => self.never_satisfied(job, task).or_else(|| self.never_fits(job, task)),
+            TaskPlace::Dependent => {
+                self.never_satisfied(job, task).or_else(|| self.never_fits(job, task))
+            }
             _ => None,
         }
     }
@@ -111,7 +117,8 @@ impl Cluster {
         self.circle(job, task)
     }
 
-    /// Looks for a dependency cycle through `task`, by following the one dependency that each task currently waits for.
+    /// Looks for a dependency cycle through `task`, by following the one dependency that each task
+    /// currently waits for.
     fn circle(&self, job: &Job, task: &TaskRecord) -> Option<NeverStarts> {
         let mut through = Vec::new();
         let mut seen = BTreeSet::new();
@@ -133,20 +140,23 @@ impl Cluster {
         self.task(job.tasks.get(&named(on)?)?)
     }
 
-    /// Groups a job's waiting tasks by reason. The job manager task and the multi-node tasks form one group each. Other ready tasks
-    /// are grouped by size, and dependent tasks by the dependency that they wait for (only the first few dependencies).
+    /// Groups a job's waiting tasks by reason. The job manager task and the multi-node tasks form
+    /// one group each. Other ready tasks are grouped by size, and dependent tasks by the dependency
+    /// that they wait for (only the first few dependencies).
     pub fn waiting(&self, job: JobKey) -> impl Iterator<Item = WaitingGroup> {
         self.jobs.get(&job).into_iter().flat_map(|job| self.waiting_of(job))
     }
 
     fn waiting_of(&self, job: &Job) -> impl Iterator<Item = WaitingGroup> {
-        let manager = job.manager.filter(|manager| manager.ready).map(|manager| (Some(manager.task), 1));
+        let manager =
+            job.manager.filter(|manager| manager.ready).map(|manager| (Some(manager.task), 1));
         let gangs = (job.ready_gangs.iter().next(), job.ready_gangs.len());
         let ready = job.ready.values().map(|tasks| (tasks.first(), tasks.len()));
         let dependent = job.dependencies.watchers().take(WAITED_FOR_MAX);
         let dependent = dependent.map(|tasks| (tasks.first().copied(), tasks.len()));
         let at_gate = job.dependent.len().saturating_sub(job.dependencies.waiting());
-        let first_at_gate = || job.dependent.iter().find(|task| job.dependencies.watched(*task).is_none());
+        let first_at_gate =
+            || job.dependent.iter().find(|task| job.dependencies.watched(*task).is_none());
         let gated = ((at_gate > 0).then(first_at_gate).flatten(), at_gate);
         manager.into_iter().chain([gangs]).chain(ready).chain(dependent).chain([gated]).filter_map(
             |(first, tasks)| {

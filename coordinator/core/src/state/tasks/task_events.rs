@@ -1,10 +1,12 @@
-//! Task events for subscribers (`task-execution.md` §17). The state neither acts on events nor stores them: every coordinator
-//! produces the same events, since it applies the same log.
+//! Task events for subscribers (`task-execution.md` §17). The state neither acts on events nor
+//! stores them: every coordinator produces the same events, since it applies the same log.
 
 use crate::state::cluster::{Cluster, Event};
 use crate::state::records::{ChoreKind, ChoreRecord, TaskRecord};
 use crate::state::step::Step;
-use lote_types::model::{AccountId, FailureInfo, JobId, NodeKey, PoolId, TaskId, TaskKey, Timestamp};
+use lote_types::model::{
+    AccountId, FailureInfo, JobId, NodeKey, PoolId, TaskId, TaskKey, Timestamp,
+};
 
 /// The kind of a task event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +35,8 @@ pub enum TaskKind {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskEvent {
-    /// The index of the log entry. Together with the event's position in that entry, it identifies the event on every coordinator.
+    /// The index of the log entry. Together with the event's position in that entry, it identifies
+    /// the event on every coordinator.
     pub index: u64,
     pub at: Timestamp,
     pub account: AccountId,
@@ -59,7 +62,12 @@ pub struct TaskEvent {
 
 impl Cluster {
     /// Emits an event with the task's current record.
-    pub(in crate::state) fn tell_task(&self, step: &mut Step, key: TaskKey, happened: TaskEventKind) {
+    pub(in crate::state) fn tell_task(
+        &self,
+        step: &mut Step,
+        key: TaskKey,
+        happened: TaskEventKind,
+    ) {
         self.tell_task_with(step, key, happened, |_| ());
     }
 
@@ -73,13 +81,20 @@ impl Cluster {
         if !step.batch.tells_of_tasks() {
             return;
         }
-        if let Some(mut event) = self.tasks.get(key).and_then(|task| self.event_of(step, task, happened)) {
+        if let Some(mut event) =
+            self.tasks.get(key).and_then(|task| self.event_of(step, task, happened))
+        {
             more(&mut event);
             step.event(Event::Task(Box::new(event)));
         }
     }
 
-    fn event_of(&self, step: &Step, task: &TaskRecord, happened: TaskEventKind) -> Option<TaskEvent> {
+    fn event_of(
+        &self,
+        step: &Step,
+        task: &TaskRecord,
+        happened: TaskEventKind,
+    ) -> Option<TaskEvent> {
         let job = self.jobs.get(&task.job)?;
         let is_manager = job.manager.is_some_and(|manager| manager.task == task.key);
         let (pool, node) = self.place_of(task.last_node);
@@ -113,7 +128,12 @@ impl Cluster {
     }
 
     /// Emits an event for a job preparation or release task.
-    pub(in crate::state) fn tell_chore(&self, step: &mut Step, chore: &ChoreRecord, happened: TaskEventKind) {
+    pub(in crate::state) fn tell_chore(
+        &self,
+        step: &mut Step,
+        chore: &ChoreRecord,
+        happened: TaskEventKind,
+    ) {
         if !step.batch.tells_of_tasks() {
             return;
         }
@@ -124,9 +144,11 @@ impl Cluster {
                 let retries = task.map_or(0, |task| task.constraints.max_retry_count);
                 (TaskKind::JobPreparation, task.map(|task| &task.spec.id), retries)
             }
-            ChoreKind::Release => {
-                (TaskKind::JobRelease, job.record.spec.release.as_deref().map(|task| &task.spec.id), 0)
-            }
+            ChoreKind::Release => (
+                TaskKind::JobRelease,
+                job.record.spec.release.as_deref().map(|task| &task.spec.id),
+                0,
+            ),
         };
         let Some(task) = task else { return };
         step.event(Event::Task(Box::new(TaskEvent {

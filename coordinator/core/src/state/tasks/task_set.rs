@@ -1,5 +1,5 @@
-//! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential, so neighbours share a 64-bit word. New
-//! tasks are added at the back, and assigned from the front.
+//! A sparse bit set of tasks, used for a job's ready tasks and a node's tasks. Keys are sequential,
+//! so neighbours share a 64-bit word. New tasks are added at the back, and assigned from the front.
 
 use crate::state::index::Empty;
 use lote_types::model::TaskKey;

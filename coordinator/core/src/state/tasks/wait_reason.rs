@@ -71,7 +71,8 @@ pub enum WaitReason {
     PreparationFailed {
         nodes: u32,
     },
-    /// The task is a job manager that needs an empty or a dedicated node, and there is no such node.
+    /// The task is a job manager that needs an empty or a dedicated node, and there is no such
+    /// node.
     NoNodeForManager,
     /// Tasks that need several nodes need a pool whose nodes may talk to each other.
     NoInterNodeCommunication,
@@ -126,7 +127,8 @@ pub enum WaitReason {
     NoGpuType {
         wanted: String,
     },
-    /// A machine has capacity, but the planner decides whether this task may use it (`scheduling::Forecast`).
+    /// A machine has capacity, but the planner decides whether this task may use it
+    /// (`scheduling::Forecast`).
     InLine,
     /// The workers are too old to report their machines' resources.
     MachineUnknown,
@@ -175,7 +177,9 @@ impl fmt::Display for WaitReason {
             WaitReason::JobNotActive { state } => write!(f, "its job is {}", state.as_str()),
             WaitReason::Start(obstacle) => obstacle.fmt(f),
             WaitReason::Backoff { until } => write!(f, "its retry is due at {until}"),
-            WaitReason::Dependency { on, state: None } => write!(f, "it depends on {on}, which is not there"),
+            WaitReason::Dependency { on, state: None } => {
+                write!(f, "it depends on {on}, which is not there")
+            }
             WaitReason::Dependency { on, state: Some(TaskState::Completed) } => {
                 write!(f, "it depends on {on}, whose end does not satisfy what depends on it")
             }
@@ -203,7 +207,8 @@ impl fmt::Display for WaitReason {
                 if *failed > 0 {
                     write!(
                         f,
-                        ", {failed} as their start task failed or they are unusable (`lote pool list`, `lote node list`)"
+                        ", {failed} as their start task failed or they are unusable (`lote pool \
+                         list`, `lote node list`)"
                     )?;
                 }
                 resizing_to.map_or(Ok(()), |target| write!(f, "; it is being resized to {target}"))
@@ -223,38 +228,60 @@ impl fmt::Display for WaitReason {
                 write!(f, "node {node} has it and runs its job's preparation task first")
             }
             WaitReason::PreparationFailed { nodes } => {
-                write!(f, "its job's preparation task failed on all {nodes} nodes that could take it")
+                write!(
+                    f,
+                    "its job's preparation task failed on all {nodes} nodes that could take it"
+                )
             }
             WaitReason::NoChosenHost => f.write_str(
-                "its job names hosts or labels, and no such host of its pool takes tasks (`lote host list`)",
+                "its job names hosts or labels, and no such host of its pool takes tasks (`lote \
+                 host list`)",
             ),
             WaitReason::CannotStart => f.write_str(
-                "its job could not start on the machines that take tasks now; `lote inspect task` has the reasons",
+                "its job could not start on the machines that take tasks now; `lote inspect task` \
+                 has the reasons",
             ),
-WaitReason::NoMounts => f.write_str("no machine that it may use can mount its folder; `lote host list` has the reasons"),
+            WaitReason::NoMounts => f.write_str(
+                "no machine that it may use can mount its folder; `lote host list` has the reasons",
+            ),
             WaitReason::OldWorkers => f.write_str(
-                "the workers of its pool are too old for Slurm's scripts, terminals and warning signals; upgrade one (`lote host list`)",
+                "the workers of its pool are too old for Slurm's scripts, terminals and warning \
+                 signals; upgrade one (`lote host list`)",
             ),
             WaitReason::NoNodeForManager => f.write_str(
-                "it is a manager task, and no node is free of other tasks and of the kind it may use",
+                "it is a manager task, and no node is free of other tasks and of the kind it may \
+                 use",
             ),
             WaitReason::NoInterNodeCommunication => f.write_str(
-                "it is a multi-instance task, and its pool has enableInterNodeCommunication = false",
+                "it is a multi-instance task, and its pool has enableInterNodeCommunication = \
+                 false",
             ),
             WaitReason::SlotsForGangs { slots } => {
-                write!(f, "it is a multi-instance task, and its pool has taskSlotsPerNode = {slots}, not 1")
+                write!(
+                    f,
+                    "it is a multi-instance task, and its pool has taskSlotsPerNode = {slots}, \
+                     not 1"
+                )
             }
             WaitReason::TooFewNodes { needs, nodes } => {
-                write!(f, "needs {needs} nodes at the same time, its pool has {nodes} that could take it")
+                write!(
+                    f,
+                    "needs {needs} nodes at the same time, its pool has {nodes} that could take it"
+                )
             }
             WaitReason::NoEmptyNodes { needs, empty } => {
                 write!(f, "needs {needs} empty nodes, {empty} are there")
             }
             WaitReason::Limit { name, most } => {
-                write!(f, "it needs `{name}`, of which {most} may be in use and are (`lote limit list`)")
+                write!(
+                    f,
+                    "it needs `{name}`, of which {most} may be in use and are (`lote limit list`)"
+                )
             }
             WaitReason::Share { share, owner, borrows_with } => {
-                let amount = |units: u64| if share.is_memory { Mib(units).to_string() } else { units.to_string() };
+                let amount = |units: u64| {
+                    if share.is_memory { Mib(units).to_string() } else { units.to_string() }
+                };
                 let owner = owner.as_deref().unwrap_or("the account");
                 let name = &share.name;
                 let has = amount(share.has);
@@ -263,37 +290,66 @@ WaitReason::NoMounts => f.write_str("no machine that it may use can mount its fo
                 if self.needs_a_change() {
                     write!(f, "needs {needs} of `{name}`, and one person may have at most {each}")?;
                 } else if share.has >= share.each.into() {
-                    write!(f, "{owner} has {has} of `{name}`, and one person may have no more at a time")?;
+                    write!(
+                        f,
+                        "{owner} has {has} of `{name}`, and one person may have no more at a time"
+                    )?;
                 } else {
-                    write!(f, "needs {needs} of `{name}`; {owner} has {has}, and one person may have at most {each}")?;
+                    write!(
+                        f,
+                        "needs {needs} of `{name}`; {owner} has {has}, and one person may have at \
+                         most {each}"
+                    )?;
                 }
                 f.write_str(" (`lote limit list`)")?;
-                borrows_with.iter().try_for_each(|option| write!(f, "; with {option} it could borrow what is free"))
+                borrows_with.iter().try_for_each(|option| {
+                    write!(f, "; with {option} it could borrow what is free")
+                })
             }
             WaitReason::Ranks { needs, room, is_too_large: true } => {
-                write!(f, "needs room for {needs} ranks; the machines of its pool hold at most {room}")
+                write!(
+                    f,
+                    "needs room for {needs} ranks; the machines of its pool hold at most {room}"
+                )
             }
             WaitReason::Ranks { needs, room, .. } => {
                 write!(f, "needs room for {needs} ranks; the machines have room for {room} now")
             }
             WaitReason::MachineTooSmall { needs, has } => {
-                write!(f, "needs {needs}; the largest machine of its pool has {}", has.short_of(needs))
+                write!(
+                    f,
+                    "needs {needs}; the largest machine of its pool has {}",
+                    has.short_of(needs)
+                )
             }
             WaitReason::MachineBusy { needs, free } => {
-                write!(f, "needs {needs}; the machine with most of it has {} free", free.short_of(needs))
+                write!(
+                    f,
+                    "needs {needs}; the machine with most of it has {} free",
+                    free.short_of(needs)
+                )
             }
             WaitReason::MachinesBusy { needs, with_room } => {
-                write!(f, "needs {needs} machines at the same time; machines with room for it: {with_room}")
+                write!(
+                    f,
+                    "needs {needs} machines at the same time; machines with room for it: \
+                     {with_room}"
+                )
             }
             WaitReason::NoGpuType { wanted } => {
-                write!(f, "needs GPUs of type `{wanted}`, and no machine of its pool has that type (`lote host list`)")
+                write!(
+                    f,
+                    "needs GPUs of type `{wanted}`, and no machine of its pool has that type \
+                     (`lote host list`)"
+                )
             }
-            WaitReason::InLine => {
-                f.write_str("a machine has room for it; it starts unless that room is reserved for another job or a drain")
-            }
-            WaitReason::MachineUnknown => {
-                f.write_str("the workers of its pool do not say what their machines have; upgrade them")
-            }
+            WaitReason::InLine => f.write_str(
+                "a machine has room for it; it starts unless that room is reserved for another \
+                 job or a drain",
+            ),
+            WaitReason::MachineUnknown => f.write_str(
+                "the workers of its pool do not say what their machines have; upgrade them",
+            ),
             WaitReason::Dispatching => f.write_str("it is about to be given to a node"),
         }
     }

@@ -8,8 +8,8 @@ mod start;
 
 use crate::state::audit::{Agent, AuditedChange};
 use crate::state::command::{
-    Action, Admission, Command, Condition, CursorKey, FirstTasks, PackageChange, Replacing, ScheduleChange,
-    SteppedRange, TaskAdd, TaskArray, TokenClaim, WholeJob,
+    Action, Admission, Command, Condition, CursorKey, FirstTasks, PackageChange, Replacing,
+    ScheduleChange, SteppedRange, TaskAdd, TaskArray, TokenClaim, WholeJob,
 };
 use crate::state::invariants::Watch;
 use crate::state::testing::*;
@@ -21,7 +21,8 @@ use lote_types::model::*;
 use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
 use lote_types::spec::*;
 
-/// Random numbers that select an action and its arguments. They are reduced to ranges that mostly, but not always, hit existing objects.
+/// Random numbers that select an action and its arguments. They are reduced to ranges that mostly,
+/// but not always, hit existing objects.
 pub type Op = (u8, u16, u16, u16);
 
 const OPTIONS: [DeallocationOption; 4] = [
@@ -30,7 +31,8 @@ const OPTIONS: [DeallocationOption; 4] = [
     DeallocationOption::TaskCompletion,
     DeallocationOption::RetainedData,
 ];
-const DISABLES: [DisableTasks; 3] = [DisableTasks::Wait, DisableTasks::Requeue, DisableTasks::Terminate];
+const DISABLES: [DisableTasks; 3] =
+    [DisableTasks::Wait, DisableTasks::Requeue, DisableTasks::Terminate];
 const PHASES: [NodePhase; 8] = [
     NodePhase::Starting,
     NodePhase::WaitingForStartTask,
@@ -64,7 +66,10 @@ fn attempts(cluster: &Cluster, node: NodeKey, a: u16, b: u16) -> Vec<AttemptRef>
     let mut out: Vec<_> =
         held.iter().cycle().skip(usize::from(a)).take(count.min(held.len())).copied().collect();
     if b.is_multiple_of(5) {
-        out.push(AttemptRef { task: TaskKey(u64::from(a % 40)), attempt: Attempt(u32::from(b % 4)) });
+        out.push(AttemptRef {
+            task: TaskKey(u64::from(a % 40)),
+            attempt: Attempt(u32::from(b % 4)),
+        });
     }
     out
 }
@@ -102,7 +107,8 @@ fn membership(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
         8 => Action::TokenRevoke { token },
         // A cluster recovery, sometimes with a member number that was already assigned.
         10 if c.is_multiple_of(8) => {
-            let member = (cluster.last_member() + u64::from(a % 3)).saturating_sub(u64::from(c % 3));
+            let member =
+                (cluster.last_member() + u64::from(a % 3)).saturating_sub(u64::from(c % 3));
             Action::CoordinatorFounded {
                 admission: Box::new(crate::state::testing::coordinator(&coordinator)),
                 member,
@@ -116,15 +122,21 @@ fn membership(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
             1 | 2 => Action::VersionRelease,
             _ => {
                 let supported = version::supported();
-                let witness =
-                    |member: &MemberRecord| VersionSupportReport { peer: member.peer.clone(), supported };
+                let witness = |member: &MemberRecord| VersionSupportReport {
+                    peer: member.peer.clone(),
+                    supported,
+                };
                 let to = ClusterVersion(u32::from(a) % (version::NEWEST.0 + 1));
-                Action::VersionRaise { to, witnesses: cluster.coordinators().map(witness).collect() }
+                Action::VersionRaise {
+                    to,
+                    witnesses: cluster.coordinators().map(witness).collect(),
+                }
             }
         },
         _ => {
             let cluster_id = (a % 2).to_string();
-            let settings = ClusterSettings { cluster_id, lease_ms: 2_000, ca_certificate: String::new() };
+            let settings =
+                ClusterSettings { cluster_id, lease_ms: 2_000, ca_certificate: String::new() };
             Action::ClusterInit { settings: Box::new(settings) }
         }
     }
@@ -140,8 +152,11 @@ fn schedule(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
         interval: (!c.is_multiple_of(5)).then(|| Span::from_ms(i64::from(b % 5_000))),
     };
     let condition = Condition::default();
-    let change =
-        |change| Action::ScheduleChange { schedule: id.clone(), condition: condition.clone(), change };
+    let change = |change| Action::ScheduleChange {
+        schedule: id.clone(),
+        condition: condition.clone(),
+        change,
+    };
     match b % 8 {
         0 | 1 => {
             let job = job_spec("any", "p0");
@@ -150,11 +165,16 @@ fn schedule(cluster: &Cluster, a: u16, b: u16, c: u16) -> Action {
         }
         6 if c.is_multiple_of(3) => {
             let job = Some(with_special_tasks(job_spec("any", "p0"), a));
-            change(ScheduleChange::Patch(Box::new(SchedulePatch { job, ..SchedulePatch::default() })))
+            change(ScheduleChange::Patch(Box::new(SchedulePatch {
+                job,
+                ..SchedulePatch::default()
+            })))
         }
         2 => change(ScheduleChange::Disable),
         3 => change(ScheduleChange::Enable),
-        4 if c.is_multiple_of(3) => change(ScheduleChange::Terminate { force: a.is_multiple_of(2) }),
+        4 if c.is_multiple_of(3) => {
+            change(ScheduleChange::Terminate { force: a.is_multiple_of(2) })
+        }
         5 if c.is_multiple_of(3) && a.is_multiple_of(4) => change(ScheduleChange::Discard),
         5 if c.is_multiple_of(3) => change(ScheduleChange::Delete),
         6 => {
@@ -180,7 +200,10 @@ fn with_special_tasks(job: JobSpec, n: u16) -> JobSpec {
     };
     let preparation = || PreparationTask {
         spec: task_add("prepare").spec,
-        constraints: TaskConstraints { max_retry_count: i32::from(n % 3), ..TaskConstraints::default() },
+        constraints: TaskConstraints {
+            max_retry_count: i32::from(n % 3),
+            ..TaskConstraints::default()
+        },
         wait_for_success: !n.is_multiple_of(4),
         rerun_on_reboot: n.is_multiple_of(2),
     };
@@ -207,7 +230,8 @@ fn auto_pool(n: u16) -> AutoPool {
 
 fn packages(n: u16) -> Vec<PackageReference> {
     let application = ApplicationId::new(&format!("a{}", n % 2)).expect("a name");
-    let version = n.is_multiple_of(3).then(|| PackageVersion::new(&format!("{}.0", n % 3)).expect("a name"));
+    let version =
+        n.is_multiple_of(3).then(|| PackageVersion::new(&format!("{}.0", n % 3)).expect("a name"));
     vec![PackageReference { application, version }]
 }
 
@@ -269,8 +293,11 @@ fn ties(n: u16) -> TaskTies {
             DependencyAction::Satisfy
         }),
     };
-    let conditions =
-        || ExitConditions { default: Some(options), codes: vec![(0, options)], ..Default::default() };
+    let conditions = || ExitConditions {
+        default: Some(options),
+        codes: vec![(0, options)],
+        ..Default::default()
+    };
     TaskTies { depends_on, exit_conditions: n.is_multiple_of(5).then(conditions) }
 }
 
@@ -278,10 +305,15 @@ fn ties(n: u16) -> TaskTies {
 fn array(b: u16, c: u16) -> Box<TaskArray> {
     let numbers = match c {
         _ if c.is_multiple_of(499) => SteppedRange { first: 10, step: 3, count: 1_100 },
-        _ => SteppedRange { first: u32::from(b % 12), step: u32::from(b % 3), count: u32::from(c % 6) },
+        _ => SteppedRange {
+            first: u32::from(b % 12),
+            step: u32::from(b % 3),
+            count: u32::from(c % 6),
+        },
     };
     let ties = if b.is_multiple_of(2) { ties(c) } else { TaskTies::default() };
-    let mut task = TaskAdd { slots: c % 3, max_retry_count: Some(i32::from(b % 4)), ties, ..task_add("any") };
+    let mut task =
+        TaskAdd { slots: c % 3, max_retry_count: Some(i32::from(b % 4)), ties, ..task_add("any") };
     if c.is_multiple_of(13) {
         task.spec.packages = packages(b);
     }
@@ -290,7 +322,10 @@ fn array(b: u16, c: u16) -> Box<TaskArray> {
 
 /// A job together with its first tasks and the jobs that it waits for.
 fn whole(spec: JobSpec, b: u16, c: u16) -> WholeJob {
-    let other = (job_id(&format!("j{}", b % 4)), pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c));
+    let other = (
+        job_id(&format!("j{}", b % 4)),
+        pick(&[JobEnd::Any, JobEnd::Succeeded, JobEnd::Failed], c),
+    );
     let request = Demand {
         resources: Resources { cores: u32::from(b % 3), ..Resources::default() },
         ..Demand::default()
@@ -318,9 +353,13 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
         _ => Condition::default(),
     };
     let nodes: Vec<_> = cluster.all_nodes().map(|node| node.key).chain([NodeKey(77)]).collect();
-    let accepting: Vec<_> = nodes.iter().copied().filter(|node| cluster.node_accepts(*node)).collect();
-    let node =
-        if accepting.is_empty() || c.is_multiple_of(5) { pick(&nodes, a) } else { pick(&accepting, a) };
+    let accepting: Vec<_> =
+        nodes.iter().copied().filter(|node| cluster.node_accepts(*node)).collect();
+    let node = if accepting.is_empty() || c.is_multiple_of(5) {
+        pick(&nodes, a)
+    } else {
+        pick(&accepting, a)
+    };
     let host = HostKey(u32::from(a % 4));
     match kind {
         0 | 1 => {
@@ -391,7 +430,9 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
         },
         12 if b.is_multiple_of(4) => Action::NodeRevoke { node, option: pick(&OPTIONS, b) },
         12 if b % 4 == 1 => Action::NodePreempt { node },
-        12 if cluster.waits_for_host(node) => Action::NodeReturn { node, host: HostKey(u32::from(b % 4)) },
+        12 if cluster.waits_for_host(node) => {
+            Action::NodeReturn { node, host: HostKey(u32::from(b % 4)) }
+        }
         12 => Action::NodeReport {
             node: pick(&nodes, a),
             phase: NodePhase::Ready,
@@ -402,11 +443,22 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
         13 | 14 if let Some(NodeOrder::Reboot { asked }) = cluster.node_order(node) => {
             Action::NodeRebooted { node, asked }
         }
-        13..=15 => Action::NodeReport { node, phase: pick(&PHASES, b), start_task: None, errors: Vec::new() },
+        13..=15 => Action::NodeReport {
+            node,
+            phase: pick(&PHASES, b),
+            start_task: None,
+            errors: Vec::new(),
+        },
         // Delete completed jobs, so that their ids can be used again.
-        16 | 17 if cluster.job_by_id(ACCOUNT, &job).is_some_and(|job| job.state == JobState::Completed) => {
-            let agent = if b.is_multiple_of(2) { Agent::Key } else { Agent::Person("anna".to_owned()) };
-            let deed = AuditedChange { agent, action: "delete job".to_owned(), object: job.to_string() };
+        16 | 17
+            if cluster
+                .job_by_id(ACCOUNT, &job)
+                .is_some_and(|job| job.state == JobState::Completed) =>
+        {
+            let agent =
+                if b.is_multiple_of(2) { Agent::Key } else { Agent::Person("anna".to_owned()) };
+            let deed =
+                AuditedChange { agent, action: "delete job".to_owned(), object: job.to_string() };
             let action = Box::new(Action::JobDelete { job, condition, force: false });
             Action::By { deed: Box::new(deed), action }
         }
@@ -432,13 +484,16 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
                 2 if b.is_multiple_of(3) => {
                     let next = JobSpec { id: job_id(&format!("j{}", c % 4)), ..*spec.clone() };
                     let jobs = [whole(with_special_tasks(*spec, b ^ c), b, c), whole(next, c, b)];
-                    Action::JobsMake { jobs: jobs.into_iter().take(usize::from(b % 2) + 1).collect() }
+                    Action::JobsMake {
+                        jobs: jobs.into_iter().take(usize::from(b % 2) + 1).collect(),
+                    }
                 }
                 _ => Action::JobAdd { spec },
             }
         }
         18 if a.is_multiple_of(6) => {
-            let auto_pool = Some(Box::new(AutoPool { keep_alive: c.is_multiple_of(2), ..auto_pool(b) }));
+            let auto_pool =
+                Some(Box::new(AutoPool { keep_alive: c.is_multiple_of(2), ..auto_pool(b) }));
             Action::JobPatch {
                 job,
                 condition,
@@ -470,7 +525,9 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
             Action::JobTerminate { job, condition, reason: None, force: c.is_multiple_of(2) }
         }
         22 => Action::JobExpire { job: JobKey(u32::from(a % 6)) },
-        23 if b.is_multiple_of(8) => Action::JobDelete { job, condition, force: c.is_multiple_of(2) },
+        23 if b.is_multiple_of(8) => {
+            Action::JobDelete { job, condition, force: c.is_multiple_of(2) }
+        }
         23 if c.is_multiple_of(3) => Action::PreparationsRemove { job: JobKey(u32::from(a % 6)) },
         23 => Action::JobCheckComplete { job: JobKey(u32::from(a % 6)) },
         24 if a.is_multiple_of(3) => Action::ArrayAdd { job, array: array(b, c) },
@@ -504,13 +561,20 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
         30 if c.is_multiple_of(2) => Action::TaskDelete { job, task, condition },
         30 => {
             let chores = cluster.all_chores().map(|chore| chore.key);
-            Action::RetryDue { tasks: cluster.all_tasks().map(|task| task.key).chain(chores).collect() }
+            Action::RetryDue {
+                tasks: cluster.all_tasks().map(|task| task.key).chain(chores).collect(),
+            }
         }
         31..=33 | 39..=48 => {
             // Pick mostly ready tasks, as a dispatcher would.
-            let fits = |task: &&TaskRecord| c.is_multiple_of(5) || matches!(task.place, TaskPlace::Ready);
-            let tasks = cluster.all_tasks().filter(fits).map(|task| task.key).chain([TaskKey(9_999)]);
-            Action::Assign { node, tasks: tasks.skip(usize::from(b % 4)).take(usize::from(c % 6)).collect() }
+            let fits =
+                |task: &&TaskRecord| c.is_multiple_of(5) || matches!(task.place, TaskPlace::Ready);
+            let tasks =
+                cluster.all_tasks().filter(fits).map(|task| task.key).chain([TaskKey(9_999)]);
+            Action::Assign {
+                node,
+                tasks: tasks.skip(usize::from(b % 4)).take(usize::from(c % 6)).collect(),
+            }
         }
         34 if b.is_multiple_of(3) => Action::Preempt {
             node,
@@ -525,7 +589,10 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
                 started: (b % 3 > 0).then_some(at),
                 end: c.is_multiple_of(2).then(|| AttemptEnd { at, outcome: resources::end(c / 4) }),
             };
-            Action::Report { node, attempts: attempts(cluster, node, b, c).into_iter().map(report).collect() }
+            Action::Report {
+                node,
+                attempts: attempts(cluster, node, b, c).into_iter().map(report).collect(),
+            }
         }
         74..=103 => gangs::coordinated(cluster, node, b),
         104..=115 => gangs::assign(cluster, &accepting, a, b),
@@ -548,7 +615,8 @@ fn action(cluster: &Cluster, (kind, a, b, c): Op) -> Action {
     }
 }
 
-/// Applies `ops` to a new world and calls `look` after each. With `several`, the history includes multi-node tasks and a pool for them.
+/// Applies `ops` to a new world and calls `look` after each. With `several`, the history includes
+/// multi-node tasks and a pool for them.
 pub fn history(ops: &[Op], several: bool, look: impl FnMut(&World)) -> World {
     history_of(job_spec("j0", "p0"), ops, several, look)
 }
@@ -558,12 +626,18 @@ pub fn history_with_chores(ops: &[Op], look: impl FnMut(&World)) -> World {
     history_of(with_special_tasks(job_spec("j0", "p0"), 2), ops, false, look)
 }
 
-fn history_of(first_job: JobSpec, ops: &[Op], several: bool, mut look: impl FnMut(&World)) -> World {
+fn history_of(
+    first_job: JobSpec,
+    ops: &[Op],
+    several: bool,
+    mut look: impl FnMut(&World),
+) -> World {
     let mut world = World::new();
     let mut watch = Watch::every_step();
     let host = world.host("0", 4);
     let (slots, nodes, kinds) = if several { (1, 4, 120) } else { (2, 2, 74) };
-    let pool = world.pool_with(PoolSpec { inter_node_communication: several, ..pool_spec("p0", 0, slots) });
+    let pool = world
+        .pool_with(PoolSpec { inter_node_communication: several, ..pool_spec("p0", 0, slots) });
     world.resize("p0", nodes, DeallocationOption::Requeue).unwrap();
     for _ in 0..nodes {
         let node = world.grant(pool, host, true);

@@ -69,13 +69,22 @@ fn without_updates_packages_are_added_only() {
     let mut w = World::new();
     activate(&mut w, "a", "1", true).unwrap();
     change(&mut w, "a", settings(None, Some(false))).unwrap();
-    assert_eq!(code(activate(&mut w, "a", "1", false)), RefusalCode::OperationInvalidForCurrentState);
+    assert_eq!(
+        code(activate(&mut w, "a", "1", false)),
+        RefusalCode::OperationInvalidForCurrentState
+    );
     let delete = PackageChange::Delete { version: version("1") };
     assert_eq!(code(change(&mut w, "a", delete)), RefusalCode::OperationInvalidForCurrentState);
     activate(&mut w, "a", "2", false).unwrap();
     change(&mut w, "a", settings(Some(Some("2")), None)).unwrap();
-    assert_eq!(code(change(&mut w, "a", settings(Some(Some("3")), None))), RefusalCode::ApplicationNotFound);
-    assert_eq!(w.cluster.application(ACCOUNT, &app("a")).unwrap().default_version, Some(version("2")));
+    assert_eq!(
+        code(change(&mut w, "a", settings(Some(Some("3")), None))),
+        RefusalCode::ApplicationNotFound
+    );
+    assert_eq!(
+        w.cluster.application(ACCOUNT, &app("a")).unwrap().default_version,
+        Some(version("2"))
+    );
 }
 
 #[test]
@@ -84,11 +93,17 @@ fn there_are_bounds() {
     for n in 0..PACKAGES_MAX {
         activate(&mut w, "a", &n.to_string(), false).unwrap();
     }
-    assert_eq!(code(activate(&mut w, "a", "more", false)), RefusalCode::OperationInvalidForCurrentState);
+    assert_eq!(
+        code(activate(&mut w, "a", "more", false)),
+        RefusalCode::OperationInvalidForCurrentState
+    );
     for n in 1..APPLICATIONS_MAX {
         activate(&mut w, &format!("a{n}"), "1", false).unwrap();
     }
-    assert_eq!(code(activate(&mut w, "b", "1", false)), RefusalCode::OperationInvalidForCurrentState);
+    assert_eq!(
+        code(activate(&mut w, "b", "1", false)),
+        RefusalCode::OperationInvalidForCurrentState
+    );
 }
 
 #[test]
@@ -122,7 +137,8 @@ fn references_must_be_there_when_they_are_made() {
     w.ok(patch(Vec::new()));
     assert_eq!(w.pool_record("p").spec.packages, []);
     assert_eq!(w.reload().digest(), w.cluster.digest());
-    // A bad reference fails only its own task; a bad reference of a job manager refuses the whole job.
+    // A bad reference fails only its own task; a bad reference of a job manager refuses the whole
+    // job.
     w.job("j", "p");
     let task = |id: &str, name: &str| {
         let mut task = task_add(id);
@@ -130,7 +146,9 @@ fn references_must_be_there_when_they_are_made() {
         task
     };
     let tasks = vec![task("good", "1"), task("bad", "2")];
-    let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks }) else { panic!() };
+    let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks }) else {
+        panic!()
+    };
     assert!(results[0].1.is_ok());
     let refused = results[1].1.as_ref().unwrap_err().code;
     assert_eq!(refused, RefusalCode::InvalidApplicationPackageReferences);

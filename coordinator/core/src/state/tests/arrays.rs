@@ -54,7 +54,10 @@ fn tasks_of_an_array_are_tasks() {
     let task = w.task_named("j", "25").key;
     let spec = w.cluster.array_task_spec(task).unwrap();
     assert_eq!((spec.id.as_str(), spec.command_line.as_str()), ("25", "/bin/echo 25 'of 25'"));
-    assert_eq!(spec.others.as_str(), r#"{"outputTo":{"append":false,"stdout":"/x/25.out"},"x":{}}"#);
+    assert_eq!(
+        spec.others.as_str(),
+        r#"{"outputTo":{"append":false,"stdout":"/x/25.out"},"x":{}}"#
+    );
     let index = EnvironmentSetting { name: "LOTE_ARRAY_INDEX".to_owned(), value: "25".to_owned() };
     assert_eq!(spec.environment, [index]);
 
@@ -85,25 +88,39 @@ fn tasks_of_an_array_are_tasks() {
     w.ok(Action::JobDelete { job: job_id("j"), condition: condition(), force: false });
     w.obey();
     check(&w);
-    assert_eq!(rows(&w, &[Table::Task, Table::TaskSpec, Table::Job, Table::Array, Table::Stretch]), 0);
+    assert_eq!(
+        rows(&w, &[Table::Task, Table::TaskSpec, Table::Job, Table::Array, Table::Stretch]),
+        0
+    );
 }
 
 #[test]
 fn a_large_array_comes_in_slices() {
     let mut w = World::new();
     w.pool("p", 1, 4);
-    let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec("j", "p") };
+    let spec =
+        JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec("j", "p") };
     let job = w.job_with(spec);
     w.ok(add("j", &array(1, 1, 2_500)));
     assert_eq!((w.cluster.task_count(job), w.cluster.array_left(job)), (1_000, 1_500));
     check(&w);
-    // The ids of tasks not yet created are already reserved, and a second array is refused until they exist.
-    let taken = w.act(Action::TasksAdd { job: job_id("j"), tasks: vec![task_add("2500"), task_add("2501")] });
-    let crate::state::Outcome::TasksAdded(results) = taken.unwrap() else { panic!("tasks were added") };
+    // The ids of tasks not yet created are already reserved, and a second array is refused until
+    // they exist.
+    let taken = w.act(Action::TasksAdd {
+        job: job_id("j"),
+        tasks: vec![task_add("2500"), task_add("2501")],
+    });
+    let crate::state::Outcome::TasksAdded(results) = taken.unwrap() else {
+        panic!("tasks were added")
+    };
     assert_eq!(results[0].1.clone().unwrap_err().code, RefusalCode::TaskExists);
     assert!(results[1].1.is_ok());
-    assert_eq!(code(w.act(add("j", &array(5_000, 1, 1)))), RefusalCode::OperationInvalidForCurrentState);
-    // The job stays active until the array's last task is created, even if all existing tasks have completed.
+    assert_eq!(
+        code(w.act(add("j", &array(5_000, 1, 1)))),
+        RefusalCode::OperationInvalidForCurrentState
+    );
+    // The job stays active until the array's last task is created, even if all existing tasks have
+    // completed.
     for task in w.cluster.tasks_of(job, None).map(|task| task.id.clone()).collect::<Vec<_>>() {
         w.ok(Action::TaskTerminate { job: job_id("j"), task, condition: Condition::default() });
     }
@@ -150,7 +167,10 @@ fn arrays_depend_and_are_depended_on() {
     w.ok(add("j", &array(1, 1, 3)));
     let on = |ids: &[&str], ranges: &[(i32, i32)]| DependsOn {
         ids: ids.iter().map(|id| task_id(id)).collect(),
-        ranges: ranges.iter().map(|(start, end)| TaskIdRange { start: *start, end: *end }).collect(),
+        ranges: ranges
+            .iter()
+            .map(|(start, end)| TaskIdRange { start: *start, end: *end })
+            .collect(),
     };
     let after = |first, depends_on| {
         let ties = TaskTies { depends_on, exit_conditions: None };
@@ -176,7 +196,10 @@ fn arrays_depend_and_are_depended_on() {
     w.ok(Action::JobDelete { job: job_id("j"), condition: Condition::default(), force: false });
     w.obey();
     assert!(w.cluster.job(job).is_none());
-    assert_eq!(rows(&w, &[Table::Task, Table::TaskTies, Table::Array, Table::Stretch, Table::Satisfied]), 0);
+    assert_eq!(
+        rows(&w, &[Table::Task, Table::TaskTies, Table::Array, Table::Stretch, Table::Satisfied]),
+        0
+    );
 }
 
 #[test]
@@ -194,17 +217,27 @@ fn arrays_that_cannot_be_are_refused() {
     assert_eq!(refused(&mut w, &array(1, 0, 2), "the step must be at least 1"), invalid);
     assert_eq!(refused(&mut w, &array(u32::MAX, 1, 1), "at most 2147483647"), invalid);
     assert_eq!(refused(&mut w, &array(1, 1, 10_000_001), "at most 10000000"), invalid);
-    assert_eq!(refused(&mut w, &array(1, 2, 10), "the job has a task `7`"), RefusalCode::TaskExists);
+    assert_eq!(
+        refused(&mut w, &array(1, 2, 10), "the job has a task `7`"),
+        RefusalCode::TaskExists
+    );
     let ranges = vec![TaskIdRange { start: 20, end: 30 }];
-    let ties = TaskTies { depends_on: DependsOn { ids: Vec::new(), ranges }, exit_conditions: None };
+    let ties =
+        TaskTies { depends_on: DependsOn { ids: Vec::new(), ranges }, exit_conditions: None };
     assert_eq!(refused(&mut w, &tied(array(30, 1, 2), ties), "the array's own"), invalid);
-    let gang =
-        MultiInstance { instances: 2, coordination_command: "true".to_owned(), common_files: Vec::new() };
+    let gang = MultiInstance {
+        instances: 2,
+        coordination_command: "true".to_owned(),
+        common_files: Vec::new(),
+    };
     let mut gangs = array(30, 1, 2);
     gangs.task.spec.multi_instance = Some(Box::new(gang));
     assert_eq!(refused(&mut w, &gangs, "one node each"), invalid);
     w.ok(add("j", &array(2, 2, 1_000)));
-    assert_eq!(refused(&mut w, &array(1_999, 1, 100), "the job has a task `2000`"), RefusalCode::TaskExists);
+    assert_eq!(
+        refused(&mut w, &array(1_999, 1, 100), "the job has a task `2000`"),
+        RefusalCode::TaskExists
+    );
     w.ok(add("j", &array(10_001, 1, 1_000)));
     check(&w);
 }
@@ -215,7 +248,8 @@ fn numbers_that_are_taken_are_passed_over() {
     let job = w.job("j", "p");
     w.ok(add("j", &array(1, 1, 1_000)));
     w.task("j", "5000");
-    // The array is too large to check in advance: only its first thousand ids are checked, and those are free.
+    // The array is too large to check in advance: only its first thousand ids are checked, and
+    // those are free.
     w.ok(add("j", &array(4_000, 1, 1_100)));
     check(&w);
     w.obey();

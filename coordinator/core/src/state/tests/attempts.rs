@@ -1,10 +1,11 @@
-//! Tests the scenarios of `task-execution.md` §19 and its tables §9.1, §15 (only the parts that the state machine decides).
+//! Tests the scenarios of `task-execution.md` §19 and its tables §9.1, §15 (only the parts that the
+//! state machine decides).
 
 use crate::state::command::{Action, TaskAdd};
 use crate::state::testing::*;
 use crate::state::{
-    Ending, Event, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, RefusalCode, TaskPlace,
-    TaskRecord, held_slots_max, keys,
+    Ending, Event, INTERNAL_FAULTS_MAX, PastAttempt, PastOutcome, ROW_VERSION, RefusalCode,
+    TaskPlace, TaskRecord, held_slots_max, keys,
 };
 use lote_types::model::*;
 use lote_types::protocol::codec;
@@ -54,7 +55,13 @@ fn the_end_of_an_attempt_decides_by_table_9_1() {
             Some("FailureExitCode"),
         ),
         (AttemptOutcome::NotStarted(missing.into()), 5, FAILED, None, Some("BlobNotFound")),
-        (AttemptOutcome::WallClock { exit_code: Some(143) }, 5, FAILED, Some(143), Some("TaskEnded")),
+        (
+            AttemptOutcome::WallClock { exit_code: Some(143) },
+            5,
+            FAILED,
+            Some(143),
+            Some("TaskEnded"),
+        ),
         (killed(), 0, TaskPlace::Ready, None, None),
         (AttemptOutcome::Lost { reason: "keeper".to_owned() }, 0, TaskPlace::Ready, None, None),
     ];
@@ -63,8 +70,9 @@ fn the_end_of_an_attempt_decides_by_table_9_1() {
         let a = w.task_with("j", TaskAdd { max_retry_count: Some(retries), ..task_add("a") });
         let run = w.run(node, a);
         let shown = format!("{outcome:?} with {retries} retries");
-        let retried =
-            u32::from(matches!(&outcome, AttemptOutcome::Exited { .. }) && place == TaskPlace::Ready);
+        let retried = u32::from(
+            matches!(&outcome, AttemptOutcome::Exited { .. }) && place == TaskPlace::Ready,
+        );
         w.end(node, run, outcome);
         let task = w.record(a);
         assert_eq!((task.place, task.exit_code), (place, exit_code), "{shown}");
@@ -142,7 +150,8 @@ fn a_start_and_an_end_told_apart_in_one_report_belong_together() {
         started: None,
         end: Some(AttemptEnd { at: w.now, outcome: exited(0) }),
     };
-    // The second attempt reuses the first attempt's slot within one report, whatever the order of the entries.
+    // The second attempt reuses the first attempt's slot within one report, whatever the order of
+    // the entries.
     w.ok(Action::Report { node, attempts: vec![start(given[0]), start(given[1]), end] });
     assert_eq!((w.record(a).place, w.record(a).started), (SUCCEEDED, Some(began)));
     assert_eq!(w.record(b).place, TaskPlace::Running { node });
@@ -210,7 +219,8 @@ fn a_result_that_comes_before_the_next_attempt_is_taken() {
     assert_eq!(w.record(a).place, SUCCEEDED);
 }
 
-/// Hosts kill their tasks when their lease expires; `tests/cluster/test_lost_hosts.py` tests that part.
+/// Hosts kill their tasks when their lease expires; `tests/cluster/test_lost_hosts.py` tests that
+/// part.
 #[test]
 fn spec_e_f3_a_result_of_before_the_partition_changes_nothing() {
     let (mut w, node, other) = two_nodes();
@@ -223,7 +233,11 @@ fn spec_e_f3_a_result_of_before_the_partition_changes_nothing() {
     w.exit(node, old, 0);
     assert_eq!(w.record(a), &before, "the first node's word is dropped");
     w.exit(other, new, 1);
-    assert_eq!((w.record(a).place, w.record(a).exit_code), (FAILED, Some(1)), "the second node's counts");
+    assert_eq!(
+        (w.record(a).place, w.record(a).exit_code),
+        (FAILED, Some(1)),
+        "the second node's counts"
+    );
     w.exit(node, old, 0);
     assert_eq!(w.record(a).place, FAILED);
 }
@@ -233,7 +247,8 @@ fn spec_e_f4_an_end_that_nobody_heard_of_does_not_count() {
     let (mut w, node, other) = two_nodes();
     let a = w.task("j", "a");
     w.run(node, a);
-    // The task exits with 0, but its machine dies before reporting that, and returns with a new boot id.
+    // The task exits with 0, but its machine dies before reporting that, and returns with a new
+    // boot id.
     w.pass_ms(1_000);
     w.join("p-host-0", 4, 2);
     assert_eq!((w.record(a).place, w.record(a).retry_count), (TaskPlace::Ready, 0));
@@ -267,7 +282,11 @@ fn spec_e_f2_nodes_that_leave() {
         assert!(w.cluster.node(node).is_none(), "{option:?}");
         assert_eq!(w.cluster.departed_node(node).unwrap().pool, pool_id("p"));
         assert_eq!((w.record(a).place, w.record(a).requeue_count), (place, requeues), "{option:?}");
-        assert_eq!((w.record(b).place, w.record(b).requeue_count), (TaskPlace::Ready, 0), "{option:?}");
+        assert_eq!(
+            (w.record(b).place, w.record(b).requeue_count),
+            (TaskPlace::Ready, 0),
+            "{option:?}"
+        );
     }
 }
 

@@ -13,8 +13,11 @@ use lote_types::spec::*;
 const MINUTE: u64 = 60_000;
 
 fn scaled_spec(minutes: u64) -> Action {
-    let settings = AutoScale { formula: "$TargetDedicatedNodes=1".to_owned(), interval_ms: minutes * MINUTE };
-    Action::PoolAdd { spec: Box::new(PoolSpec { auto_scale: Some(settings), ..pool_spec("p", 0, 1) }) }
+    let settings =
+        AutoScale { formula: "$TargetDedicatedNodes=1".to_owned(), interval_ms: minutes * MINUTE };
+    Action::PoolAdd {
+        spec: Box::new(PoolSpec { auto_scale: Some(settings), ..pool_spec("p", 0, 1) }),
+    }
 }
 
 fn change(w: &mut World, formula: Option<&str>, minutes: Option<u64>) -> Reply {
@@ -30,7 +33,11 @@ fn change(w: &mut World, formula: Option<&str>, minutes: Option<u64>) -> Reply {
 }
 
 fn disable(w: &mut World) -> Reply {
-    w.act(Action::PoolAutoScale { pool: pool_id("p"), condition: Condition::default(), change: None })
+    w.act(Action::PoolAutoScale {
+        pool: pool_id("p"),
+        condition: Condition::default(),
+        change: None,
+    })
 }
 
 fn due_after_ms(w: &World, since: Timestamp) -> Option<u64> {
@@ -76,7 +83,8 @@ fn spec_a_runs_lie_on_a_grid_and_missed_ones_run_once() {
     w.pass_ms(35 * MINUTE);
     scaled(&mut w, 0, DeallocationOption::Requeue, false).unwrap();
     assert_eq!(due_after_ms(&w, start), Some(40 * MINUTE), "no series to catch up, and no drift");
-    // A new formula keeps the evaluation schedule; setting an interval, even the same one, restarts it.
+    // A new formula keeps the evaluation schedule; setting an interval, even the same one, restarts
+    // it.
     change(&mut w, Some("$TargetDedicatedNodes=2"), None).unwrap();
     assert_eq!(due_after_ms(&w, start), Some(40 * MINUTE));
     w.pass_ms(MINUTE);
@@ -106,12 +114,22 @@ fn spec_a_enabling_is_checked_in_order() {
     assert_eq!(pool(&w).allocation, AllocationState::Resizing);
     change(&mut w, Some("$x=2"), None).unwrap();
     let scaling = w.cluster.pool_scaling(key).unwrap();
-    assert_eq!(scaling.settings, Some(AutoScale { formula: "$x=2".to_owned(), interval_ms: 60 * MINUTE }));
-    assert_eq!(code(w.resize("p", 0, DeallocationOption::Requeue)), Code::OperationInvalidForCurrentState);
-    // After disabling, the targets stay, the resize continues, and a later formula does not inherit the old interval.
+    assert_eq!(
+        scaling.settings,
+        Some(AutoScale { formula: "$x=2".to_owned(), interval_ms: 60 * MINUTE })
+    );
+    assert_eq!(
+        code(w.resize("p", 0, DeallocationOption::Requeue)),
+        Code::OperationInvalidForCurrentState
+    );
+    // After disabling, the targets stay, the resize continues, and a later formula does not inherit
+    // the old interval.
     disable(&mut w).unwrap();
     disable(&mut w).unwrap();
-    assert_eq!((pool(&w).spec.target_dedicated, pool(&w).allocation), (3, AllocationState::Resizing));
+    assert_eq!(
+        (pool(&w).spec.target_dedicated, pool(&w).allocation),
+        (3, AllocationState::Resizing)
+    );
     w.grant(key, host, true);
     w.grant(key, host, true);
     w.pass_ms(MINUTE);
@@ -134,13 +152,18 @@ fn spec_a_a_run_resizes_only_for_news() {
         (pool(w).spec.target_dedicated, pool(w).allocation)
     };
     assert_eq!(run(&mut w, 0, false), (0, AllocationState::Steady));
-    assert_eq!(run(&mut w, 2, true), (0, AllocationState::Steady), "a run that failed changes nothing");
+    assert_eq!(
+        run(&mut w, 2, true),
+        (0, AllocationState::Steady),
+        "a run that failed changes nothing"
+    );
     assert!(w.cluster.pool_scaling(key).unwrap().last_run.as_ref().unwrap().error.is_some());
     assert_eq!(run(&mut w, 2, false), (2, AllocationState::Resizing), "and the next one happens");
     assert_eq!(pool(&w).spec.resize_timeout, Span::from_secs(900));
     w.grant(key, host, true);
     // The next evaluation retries a resize that missed its target.
-    let errors = vec![ResizeError { code: "x".to_owned(), message: String::new(), values: Vec::new() }];
+    let errors =
+        vec![ResizeError { code: "x".to_owned(), message: String::new(), values: Vec::new() }];
     w.ok(Action::PoolSettled { pool: key, errors });
     assert_eq!(run(&mut w, 2, false), (2, AllocationState::Resizing));
     assert!(pool(&w).resize_errors.is_empty());
@@ -214,7 +237,8 @@ fn spec_a_samples_count_what_a_pool_has_to_do() {
     };
     assert_eq!(counts, expected);
     let history = w.cluster.pool_history(key);
-    let values = |variable| history.of(variable).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
+    let values =
+        |variable| history.of(variable).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
     assert_eq!(values(Sampled::PendingTasks), [4.0]);
     assert_eq!(values(Sampled::CpuPercent), [0.0; 0]);
     w.disable("j", DisableTasks::Wait).unwrap();

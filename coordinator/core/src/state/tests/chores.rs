@@ -1,9 +1,12 @@
-//! Tests the scenarios of `task-execution.md` §19.3 (only the parts that the state machine decides).
+//! Tests the scenarios of `task-execution.md` §19.3 (only the parts that the state machine
+//! decides).
 
 use crate::scheduling::LaunchBatch;
 use crate::state::command::{Action, Condition, NodeChange, ScheduleChange};
 use crate::state::testing::*;
-use crate::state::{ChoreKind, ChorePlace, ChoreRecord, Event, RefusalCode, TaskEventKind, TaskPlace};
+use crate::state::{
+    ChoreKind, ChorePlace, ChoreRecord, Event, RefusalCode, TaskEventKind, TaskPlace,
+};
 use lote_types::model::*;
 use lote_types::protocol::host::{LeaderMessage, Part};
 use lote_types::spec::*;
@@ -260,12 +263,12 @@ fn the_directory_of_a_preparation_goes_after_its_retention_from_the_end_of_the_j
     w.take_events();
     w.ok(clean.clone());
     let preparation = prepared(&w, node).key;
-    let is_it =
-        |event: &Event| matches!(event, Event::Clean { directory, .. } if directory.task == preparation);
+    let is_it = |event: &Event| matches!(event, Event::Clean { directory, .. } if directory.task == preparation);
     assert!(w.take_events().iter().any(is_it));
     assert_eq!(w.cluster.deadlines().next(), None);
     assert_eq!(code(w.act(clean)), RefusalCode::Fenced, "once is enough");
-    // A host that missed the cleanup catches up when it reports its directories. The release's directory stays until the job is deleted.
+    // A host that missed the cleanup catches up when it reports its directories. The release's
+    // directory stays until the job is deleted.
     let kept = [preparation, chore.key, TaskKey(999)];
     assert_eq!(w.cluster.leftovers(host, node, &kept), [preparation, TaskKey(999)]);
     assert_eq!(w.cluster.leftovers(HostKey(99), node, &kept), []);
@@ -283,9 +286,15 @@ fn a_preparation_is_retried_as_often_as_it_says() {
     w.assign(node, &[a]);
     prepare(&mut w, node, 1);
     let chore = prepared(&w, node);
-    assert_eq!((chore.attempt, chore.retry_count, chore.place), (Attempt(2), 1, ChorePlace::Assigned));
+    assert_eq!(
+        (chore.attempt, chore.retry_count, chore.place),
+        (Attempt(2), 1, ChorePlace::Assigned)
+    );
     prepare(&mut w, node, 1);
-    assert!(matches!(prepared(&w, node).place, ChorePlace::Waiting { .. }), "the second retry waits");
+    assert!(
+        matches!(prepared(&w, node).place, ChorePlace::Waiting { .. }),
+        "the second retry waits"
+    );
     reloads(&w);
     w.pass_ms(1_000);
     w.ok(Action::RetryDue { tasks: vec![prepared(&w, node).key] });
@@ -535,21 +544,31 @@ fn a_task_that_prepares_is_ended_or_counted_like_one_that_runs() {
     for is_launched in [false, true] {
         for is_disabled in [false, true] {
             for terminate in [false, true] {
-                let (mut w, node, a) = if is_launched { prepared_world() } else { preparing_world() };
+                let (mut w, node, a) =
+                    if is_launched { prepared_world() } else { preparing_world() };
                 let record = if is_disabled {
-                    let tasks = if terminate { DisableTasks::Terminate } else { DisableTasks::Requeue };
+                    let tasks =
+                        if terminate { DisableTasks::Terminate } else { DisableTasks::Requeue };
                     w.disable("j", tasks).unwrap();
                     w.obey();
                     w.record(a)
                 } else {
-                    let option =
-                        if terminate { DeallocationOption::Terminate } else { DeallocationOption::Requeue };
+                    let option = if terminate {
+                        DeallocationOption::Terminate
+                    } else {
+                        DeallocationOption::Requeue
+                    };
                     w.change_node(node, NodeChange::DisableScheduling(option)).unwrap();
                     w.obey();
                     w.record(a)
                 };
-                let expected = if terminate { (TaskState::Completed, 0) } else { (TaskState::Active, 1) };
-                assert_eq!((record.state(), record.requeue_count), expected, "{is_launched} {is_disabled}");
+                let expected =
+                    if terminate { (TaskState::Completed, 0) } else { (TaskState::Active, 1) };
+                assert_eq!(
+                    (record.state(), record.requeue_count),
+                    expected,
+                    "{is_launched} {is_disabled}"
+                );
                 reloads(&w);
             }
         }
@@ -560,8 +579,10 @@ fn a_task_that_prepares_is_ended_or_counted_like_one_that_runs() {
 fn nobody_but_the_service_says_where_the_preparation_lies() {
     let (w, node, a) = prepared_world();
     let mut spec = task_add("a").spec;
-    let setting =
-        |value: &str| EnvironmentSetting { name: "AZ_BATCH_JOB_PREP_DIR".into(), value: value.into() };
+    let setting = |value: &str| EnvironmentSetting {
+        name: "AZ_BATCH_JOB_PREP_DIR".into(),
+        value: value.into(),
+    };
     spec.environment.push(setting("elsewhere"));
     let parcel = LaunchBatch::of(&w.cluster, &[w.record(a).attempt_ref()]);
     let message = parcel.into_message(node, |_| Some((spec.clone(), Part::Whole)));
@@ -646,7 +667,8 @@ fn many_nodes_are_released_in_slices() {
     }
     w.delete("j").unwrap();
     w.obey();
-    let open = w.cluster.all_chores().filter(|chore| chore.kind == ChoreKind::Release && chore.is_open());
+    let open =
+        w.cluster.all_chores().filter(|chore| chore.kind == ChoreKind::Release && chore.is_open());
     assert_eq!(open.count(), nodes as usize);
     reloads(&w);
     for node in &keys {

@@ -1,4 +1,5 @@
-//! Corner cases where the rules of jobs, schedules and nodes interact (`docs/development/decisions/0022-corners-of-jobs.md`).
+//! Corner cases where the rules of jobs, schedules and nodes interact
+//! (`docs/development/decisions/0022-corners-of-jobs.md`).
 
 use crate::state::command::{Action, Condition, ScheduleChange};
 use crate::state::testing::*;
@@ -32,7 +33,8 @@ fn chores() -> JobSpec {
         rerun_on_reboot: true,
     };
     let span = Span::from_secs(60);
-    let release = ReleaseTask { spec: task_add("release").spec, max_wall_clock: span, retention: span };
+    let release =
+        ReleaseTask { spec: task_add("release").spec, max_wall_clock: span, retention: span };
     JobSpec {
         preparation: Some(Box::new(preparation)),
         release: Some(Box::new(release)),
@@ -90,7 +92,8 @@ fn a_schedule_that_began_in_the_past_makes_no_job_twice() {
         Recurrence { not_before: Some(yesterday), interval: day, ..Recurrence::default() },
         job_spec("j", "p"),
     );
-    let patch = SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
+    let patch =
+        SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
     schedule(&mut w, ScheduleChange::Patch(Box::new(patch)));
     w.terminate("s:job-1").unwrap();
     w.obey();
@@ -135,7 +138,11 @@ fn a_task_does_not_become_the_manager_by_its_id() {
     let manager = managed(&mut w, false);
     let run = w.run(node, manager);
     w.exit(node, run, 0);
-    w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("manager"), condition: Condition::default() });
+    w.ok(Action::TaskDelete {
+        job: job_id("j"),
+        task: task_id("manager"),
+        condition: Condition::default(),
+    });
     w.pass_ms(1);
     w.task("j", "manager");
     let a = w.task("j", "a");
@@ -175,7 +182,10 @@ fn what_runs_on_a_full_disk_runs_on() {
     w.run(node, a);
     report(&mut w, node, NodePhase::Unusable, NodeError::DISK_FULL);
     w.obey();
-    assert_eq!((w.node(node).state, w.record(a).place), (NodeState::Unusable, TaskPlace::Running { node }));
+    assert_eq!(
+        (w.node(node).state, w.record(a).place),
+        (NodeState::Unusable, TaskPlace::Running { node })
+    );
     // Any other node error requeues the task.
     report(&mut w, node, NodePhase::Unusable, "UnkillableProcess");
     w.obey();

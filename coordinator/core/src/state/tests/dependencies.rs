@@ -1,4 +1,5 @@
-//! Tests the scenarios of `jobs-and-tasks.md` §13.3 (only the parts that the state machine decides), and large dependency fan-outs.
+//! Tests the scenarios of `jobs-and-tasks.md` §13.3 (only the parts that the state machine
+//! decides), and large dependency fan-outs.
 
 use crate::state::command::TaskAdd;
 use crate::state::command::{Action, Condition, CursorKey};
@@ -19,7 +20,8 @@ fn world(slots: u16) -> (World, NodeKey) {
 
 fn on(ids: &[&str], ranges: &[(i32, i32)]) -> TaskTies {
     let ids = ids.iter().map(|id| task_id(id)).collect();
-    let ranges = ranges.iter().map(|(start, end)| TaskIdRange { start: *start, end: *end }).collect();
+    let ranges =
+        ranges.iter().map(|(start, end)| TaskIdRange { start: *start, end: *end }).collect();
     TaskTies { depends_on: DependsOn { ids, ranges }, exit_conditions: None }
 }
 
@@ -46,7 +48,11 @@ fn run(w: &mut World, node: NodeKey, task: TaskKey, exit_code: i32) {
 }
 
 fn delete(w: &mut World, id: &str) {
-    w.ok(Action::TaskDelete { job: job_id("j"), task: task_id(id), condition: Condition::default() });
+    w.ok(Action::TaskDelete {
+        job: job_id("j"),
+        task: task_id(id),
+        condition: Condition::default(),
+    });
 }
 
 #[test]
@@ -69,7 +75,8 @@ fn spec_j_d1_d17_what_the_job_did_not_opt_in_to() {
     ];
     for (ties, expected) in cases {
         let tasks = vec![TaskAdd { ties: ties.clone(), ..task_add("b") }, task_add("c")];
-        let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks }) else {
+        let Outcome::TasksAdded(results) = w.ok(Action::TasksAdd { job: job_id("j"), tasks })
+        else {
             panic!("another outcome");
         };
         assert_eq!(results[0].1.as_ref().unwrap_err().code, expected, "{ties:?}");
@@ -140,8 +147,11 @@ fn spec_j_d6_d7_d8_what_an_exit_code_says_to_dependents() {
     let satisfy = options(None, Some(DependencyAction::Satisfy));
     let block = options(None, Some(DependencyAction::Block));
     let codes = |codes| when(ExitConditions { codes, ..ExitConditions::default() });
-    let both =
-        ExitConditions { codes: vec![(0, block)], default: Some(satisfy), ..ExitConditions::default() };
+    let both = ExitConditions {
+        codes: vec![(0, block)],
+        default: Some(satisfy),
+        ..ExitConditions::default()
+    };
     for (ties, exit_code, result, released) in [
         (TaskTies::default(), 1, TaskResult::Failure, false),
         (codes(vec![(1, satisfy)]), 1, TaskResult::Failure, true),
@@ -183,7 +193,8 @@ fn spec_j_d9_satisfaction_is_sticky() {
     run(&mut w, node, waits, 0);
     let b = add(&mut w, "b", on(&["a"], &[]));
     run(&mut w, node, b, 0);
-    // A task deleted before it succeeded satisfies nothing; its dependents keep waiting for that id.
+    // A task deleted before it succeeded satisfies nothing; its dependents keep waiting for that
+    // id.
     let c = add(&mut w, "c", on(&["p1"], &[]));
     let parent = w.task("j", "p1");
     let attempt = w.run(node, parent);
@@ -258,7 +269,11 @@ fn spec_j_d11_to_d16_what_an_end_says_to_the_job() {
         match expected {
             JobState::Disabling => {
                 assert_eq!(w.job_record("j").state, JobState::Disabled, "{row}");
-                assert_eq!((place(&w, c), w.record(c).requeue_count), (TaskPlace::Ready, 1), "{row}");
+                assert_eq!(
+                    (place(&w, c), w.record(c).requeue_count),
+                    (TaskPlace::Ready, 1),
+                    "{row}"
+                );
                 w.enable("j").unwrap();
                 run(&mut w, node, c, 0);
             }
@@ -338,8 +353,8 @@ fn many_dependents_are_released_in_slices_that_survive_a_restart() {
     run(&mut w, node, a, 0);
     let first = ready(&w.cluster, &children);
     assert!(first > 0 && first <= RECORDS_MAX, "{first} released by one apply");
-    // A dependent added while the other dependents are being notified is released with the others, and its own dependents are released
-    // after that.
+    // A dependent added while the other dependents are being notified is released with the others,
+    // and its own dependents are released after that.
     let late = add(&mut w, "late", on(&["a"], &[]));
     let tail = fan_out_named(&mut w, "d", 3, &on(&["late"], &[]));
     run_if_ready(&mut w, node, late);
@@ -398,8 +413,14 @@ fn a_range_of_many_costs_one_watch_and_goes_with_its_job() {
     assert!(w.cluster.job_by_id(ACCOUNT, &job_id("j")).is_none());
     let left = w.rows.keys().filter_map(|key| crate::state::keys::split(key));
     use crate::state::keys::Table;
-    let tables =
-        [Table::Task, Table::TaskSpec, Table::TaskTies, Table::Satisfied, Table::Delivery, Table::Cursor];
+    let tables = [
+        Table::Task,
+        Table::TaskSpec,
+        Table::TaskTies,
+        Table::Satisfied,
+        Table::Delivery,
+        Table::Cursor,
+    ];
     let left: Vec<_> = left.filter(|(_, table, _)| tables.contains(table)).collect();
     assert!(left.is_empty(), "{left:?}");
 }

@@ -48,7 +48,8 @@ fn a_host_that_is_drained_gives_up_what_runs_before_it_goes() {
         AllocationState::Resizing,
         "the pool fills up elsewhere"
     );
-    let grant = Action::NodeGrant { pool, host: host(&w), node_id: "tvm-x".to_owned(), dedicated: true };
+    let grant =
+        Action::NodeGrant { pool, host: host(&w), node_id: "tvm-x".to_owned(), dedicated: true };
     assert_eq!(code(w.act(grant)), RefusalCode::Fenced, "and not here");
     let before = w.cluster.digest();
     assert_eq!(w.reload().digest(), before);
@@ -68,10 +69,17 @@ fn a_host_that_does_not_answer_goes_when_its_lease_is_over() {
     for forced in [false, true] {
         let (mut w, _, node, running, _) = busy();
         drain(&mut w, PEER, forced).unwrap();
-        assert_eq!(w.cluster.member(PEER).is_none(), forced, "cut off at once, or heard until then");
+        assert_eq!(
+            w.cluster.member(PEER).is_none(),
+            forced,
+            "cut off at once, or heard until then"
+        );
         let host = host(&w);
         w.ok(Action::HostUnknown { host });
-        assert!(matches!(w.record(running).place, TaskPlace::Running { .. }), "it may still run there");
+        assert!(
+            matches!(w.record(running).place, TaskPlace::Running { .. }),
+            "it may still run there"
+        );
         assert!(w.cluster.node(node).is_some());
         assert_eq!(w.reload().digest(), w.cluster.digest());
         w.take_events();
@@ -91,7 +99,8 @@ fn force_comes_after_patience_and_an_idle_host_goes_at_once() {
     drain(&mut w, PEER, true).unwrap();
     assert!(w.cluster.member(PEER).is_none());
     assert!(matches!(w.record(running).place, TaskPlace::Running { .. }));
-    // A worker that is admitted again before its lease expires stays a member when its old nodes are gone.
+    // A worker that is admitted again before its lease expires stays a member when its old nodes
+    // are gone.
     let key = host(&w);
     w.ok(Action::MemberAdmit {
         token: None,
@@ -120,12 +129,18 @@ fn force_comes_after_patience_and_an_idle_host_goes_at_once() {
 #[test]
 fn a_host_in_maintenance_ends_what_it_runs_and_takes_tasks_again_afterwards() {
     let (mut w, pool, node, running, waiting) = busy();
-    let maintain = |w: &mut World, begins| w.act(Action::HostMaintain { peer: PEER.to_owned(), begins });
+    let maintain =
+        |w: &mut World, begins| w.act(Action::HostMaintain { peer: PEER.to_owned(), begins });
     maintain(&mut w, true).unwrap();
     assert!(w.cluster.is_in_maintenance(host(&w)) && w.cluster.is_draining(host(&w)));
     w.obey();
-    assert!(matches!(w.record(running).place, TaskPlace::Running { .. }), "{:?}", w.record(running).place);
-    let grant = Action::NodeGrant { pool, host: host(&w), node_id: "tvm-x".to_owned(), dedicated: true };
+    assert!(
+        matches!(w.record(running).place, TaskPlace::Running { .. }),
+        "{:?}",
+        w.record(running).place
+    );
+    let grant =
+        Action::NodeGrant { pool, host: host(&w), node_id: "tvm-x".to_owned(), dedicated: true };
     assert_eq!(code(w.act(grant)), RefusalCode::Fenced);
     assert_eq!(w.reload().digest(), w.cluster.digest());
     w.exit(node, AttemptRef { task: running, attempt: w.record(running).attempt }, 0);
@@ -147,5 +162,8 @@ fn a_host_in_maintenance_ends_what_it_runs_and_takes_tasks_again_afterwards() {
     // Ending maintenance cannot cancel a drain.
     maintain(&mut w, true).unwrap();
     drain(&mut w, PEER, false).unwrap();
-    assert_eq!(code(maintain(&mut w, false)), RefusalCode::Membership(MembershipCode::MemberLeaving));
+    assert_eq!(
+        code(maintain(&mut w, false)),
+        RefusalCode::Membership(MembershipCode::MemberLeaving)
+    );
 }

@@ -1,4 +1,5 @@
-//! Jobs with fault rules: they outlive a lease, run once, or avoid the hosts on which they cannot start.
+//! Jobs with fault rules: they outlive a lease, run once, or avoid the hosts on which they cannot
+//! start.
 
 use crate::state::testing::*;
 use crate::state::{Action, TaskPlace};
@@ -31,18 +32,22 @@ fn rejoin(w: &mut World, host: HostKey, boot: u64) {
 
 /// A job of this person, with one task.
 pub(super) fn task_of(w: &mut World, person: &str, faults: FaultRules) -> TaskKey {
-    let others = Others::from(format!(r#"{{"{}":"{person}"}}"#, crate::state::people::OWNER).as_str());
+    let others =
+        Others::from(format!(r#"{{"{}":"{person}"}}"#, crate::state::people::OWNER).as_str());
     w.job_with(JobSpec { faults, others, ..job_spec(person, "p") });
     w.task(person, "t")
 }
 
 fn cannot_enter(lack: SetupLack) -> AttemptOutcome {
-    let failure = SetupFailure { exit_code: 126, upload: None, reason: "no /home".to_owned(), lack };
+    let failure =
+        SetupFailure { exit_code: 126, upload: None, reason: "no /home".to_owned(), lack };
     AttemptOutcome::SetupFailed(Box::new(failure))
 }
 
-const OUTLIVES: FaultRules = FaultRules { outlives_lease: true, runs_once: false, tries_other_hosts: false };
-const ONCE: FaultRules = FaultRules { outlives_lease: false, runs_once: true, tries_other_hosts: false };
+const OUTLIVES: FaultRules =
+    FaultRules { outlives_lease: true, runs_once: false, tries_other_hosts: false };
+const ONCE: FaultRules =
+    FaultRules { outlives_lease: false, runs_once: true, tries_other_hosts: false };
 pub(super) const TRIES: FaultRules =
     FaultRules { outlives_lease: false, runs_once: false, tries_other_hosts: true };
 
@@ -89,8 +94,11 @@ fn a_task_that_must_not_run_twice_starts_again_only_if_it_had_no_process() {
         assert_eq!(w.record(task).state(), state);
     }
     assert_eq!(w.record(task).failure.as_deref(), Some(&RestartCause::WorkerStopped.as_failure()));
-    let requeue =
-        Action::TaskRequeue { job: job_id("ann"), task: task_id("t"), condition: Default::default() };
+    let requeue = Action::TaskRequeue {
+        job: job_id("ann"),
+        task: task_id("t"),
+        condition: Default::default(),
+    };
     assert!(w.act(requeue).is_err());
 }
 
@@ -124,5 +132,7 @@ fn a_host_is_drained_if_two_people_lose_known_folders_but_never_more_than_half_o
     assert!(!fail_on(0, "ann", SetupLack::KnownFolder));
     assert!(!fail_on(0, "bob", SetupLack::Path));
     assert!(fail_on(0, "cleo", SetupLack::KnownFolder));
-    assert!(!fail_on(1, "dora", SetupLack::KnownFolder) && !fail_on(1, "emil", SetupLack::KnownFolder));
+    assert!(
+        !fail_on(1, "dora", SetupLack::KnownFolder) && !fail_on(1, "emil", SetupLack::KnownFolder)
+    );
 }

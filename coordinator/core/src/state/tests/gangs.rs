@@ -1,5 +1,5 @@
-//! Tests the scenarios of `task-execution.md` §19.4 and other cases of multi-instance tasks (only the parts that the state machine
-//! decides).
+//! Tests the scenarios of `task-execution.md` §19.4 and other cases of multi-instance tasks (only
+//! the parts that the state machine decides).
 
 mod confirmation;
 
@@ -53,7 +53,9 @@ fn run(w: &mut World, task: TaskKey) -> AttemptRef {
 /// Takes the pending events and returns the attempts that they launch, with their nodes.
 fn launched(w: &mut World) -> Vec<(NodeKey, AttemptRef)> {
     let events = w.take_events().into_iter().filter_map(|event| match event {
-        Event::Launch { node, attempts } => Some(attempts.into_iter().map(move |attempt| (node, attempt))),
+        Event::Launch { node, attempts } => {
+            Some(attempts.into_iter().map(move |attempt| (node, attempt)))
+        }
         _ => None,
     });
     events.flatten().collect()
@@ -123,7 +125,8 @@ fn spec_e_m1_the_command_runs_once_all_nodes_are_coordinated() {
     let task = w.gang("j", task_add("t"), 3);
     let attempt = assign(&mut w, task, &nodes).unwrap();
     let members = subtasks(&w, task);
-    let sent: Vec<_> = members.iter().map(|subtask| (subtask.node, subtask.attempt_ref())).collect();
+    let sent: Vec<_> =
+        members.iter().map(|subtask| (subtask.node, subtask.attempt_ref())).collect();
     assert_eq!(launched(&mut w), sent);
     assert_eq!(members.iter().map(|subtask| subtask.node).collect::<Vec<_>>(), nodes);
     assert_eq!(w.record(task).state(), TaskState::Running);
@@ -142,7 +145,11 @@ fn spec_e_m1_the_command_runs_once_all_nodes_are_coordinated() {
     assert_eq!(w.record(task).place, TaskPlace::Completed { result: TaskResult::Success });
     assert_eq!(places(&w, task), [SubtaskPlace::Ending; 3]);
     let load = w.cluster.node_load(nodes[2]);
-    assert_eq!((load.slots(), load.closing), (0, 1), "its slot is free, its processes are not gone");
+    assert_eq!(
+        (load.slots(), load.closing),
+        (0, 1),
+        "its slot is free, its processes are not gone"
+    );
     check(&w);
     w.obey();
     for subtask in subtasks(&w, task) {
@@ -157,9 +164,10 @@ fn spec_e_m2_pools_that_are_not_for_it_leave_it_active() {
     let mut w = World::new();
     w.pool("closed", 2, 1);
     w.pool_with(PoolSpec { inter_node_communication: true, ..pool_spec("wide", 2, 2) });
-    for (pool, reason) in
-        [("closed", WaitReason::NoInterNodeCommunication), ("wide", WaitReason::SlotsForGangs { slots: 2 })]
-    {
+    for (pool, reason) in [
+        ("closed", WaitReason::NoInterNodeCommunication),
+        ("wide", WaitReason::SlotsForGangs { slots: 2 }),
+    ] {
         w.job(pool, pool);
         let task = w.gang(pool, task_add("t"), 2);
         let nodes = w.nodes(pool);
@@ -175,7 +183,11 @@ fn spec_e_m3_it_waits_for_as_many_empty_nodes_as_it_needs() {
     let (mut w, nodes) = world(4);
     let task = w.gang("j", task_add("t"), 4);
     assert_eq!(assign(&mut w, task, &nodes[..3]), None);
-    assert_eq!(assign(&mut w, task, &[nodes[0], nodes[1], nodes[2], nodes[0]]), None, "one of them twice");
+    assert_eq!(
+        assign(&mut w, task, &[nodes[0], nodes[1], nodes[2], nodes[0]]),
+        None,
+        "one of them twice"
+    );
     let single = w.task("j", "single");
     let attempt = w.run(nodes[3], single);
     assert_eq!(assign(&mut w, task, &nodes), None);
@@ -223,7 +235,8 @@ fn spec_e_m4_a_coordination_that_fails_is_retried_as_a_whole() {
 #[test]
 fn spec_e_m5_what_coordination_left_lives_until_the_primary_ends() {
     let (mut w, nodes, task, attempt) = running();
-    // The coordination's processes end early on one node. The task continues: only the primary decides its result.
+    // The coordination's processes end early on one node. The task continues: only the primary
+    // decides its result.
     let members = subtasks(&w, task);
     w.report(nodes[1], members[1].attempt_ref(), true, Some(exited(143)));
     assert_eq!(w.record(task).place, TaskPlace::Running { node: nodes[0] });
@@ -239,7 +252,8 @@ fn spec_e_m6_the_loss_of_a_node_is_not_counted() {
     let (mut w, nodes, task, attempt) = running();
     let host = w.node(nodes[1]).host;
     w.ok(Action::HostUnknown { host });
-    // MPI notices the loss before the lease expires, and the command fails. That failure does not count against the task.
+    // MPI notices the loss before the lease expires, and the command fails. That failure does not
+    // count against the task.
     w.exit(nodes[0], attempt, 1);
     assert_eq!((w.record(task).state(), w.record(task).retry_count), (TaskState::Active, 0));
     w.obey();
@@ -251,7 +265,10 @@ fn spec_e_m6_the_loss_of_a_node_is_not_counted() {
     assert_eq!(w.record(task).state(), TaskState::Running, "the primary has not ended it");
     w.obey();
     let record = w.record(task);
-    assert_eq!((record.state(), record.retry_count, record.requeue_count), (TaskState::Active, 0, 0));
+    assert_eq!(
+        (record.state(), record.retry_count, record.requeue_count),
+        (TaskState::Active, 0, 0)
+    );
     assert_eq!(w.cluster.explain_task(task), Some(WaitReason::TooFewNodes { needs: 3, nodes: 2 }));
     check(&w);
     let pool = w.pool_key("p");
@@ -300,7 +317,8 @@ fn spec_e_m8_terminate_completes_it_at_once_and_its_subtasks_shortly_after() {
     assert_eq!(assign(&mut w, task, &nodes), None, "its nodes have not confirmed");
     w.obey();
     assert!(assign(&mut w, task, &nodes).is_some());
-    // During coordination the main command has not been launched, so the task has no attempt of its own to kill.
+    // During coordination the main command has not been launched, so the task has no attempt of its
+    // own to kill.
     w.terminate_task("j", "t").unwrap();
     assert_eq!((w.record(task).state(), w.record(task).ending), (TaskState::Completed, None));
     w.obey();
@@ -379,7 +397,10 @@ fn a_node_out_of_scheduling_does_to_the_whole_task_what_was_asked() {
         }
         assert_eq!(w.node(nodes[2]).state, NodeState::Offline, "{option:?}");
         let next = w.gang("j", task_add("next"), 3);
-        assert!(assign(&mut w, next, &nodes).is_none(), "a node that takes no tasks is none of its nodes");
+        assert!(
+            assign(&mut w, next, &nodes).is_none(),
+            "a node that takes no tasks is none of its nodes"
+        );
         check(&w);
     }
 }
@@ -394,11 +415,15 @@ fn every_node_is_prepared_before_the_coordination() {
         rerun_on_reboot: true,
     };
     w.ok(Action::JobAdd {
-        spec: Box::new(JobSpec { preparation: Some(Box::new(preparation)), ..job_spec("prepared", "p") }),
+        spec: Box::new(JobSpec {
+            preparation: Some(Box::new(preparation)),
+            ..job_spec("prepared", "p")
+        }),
     });
     let task = w.gang("prepared", task_add("t"), 2);
     let prepare = |w: &mut World, node: NodeKey, exit_code| {
-        let chore = w.cluster.all_chores().find(|chore| chore.node == node && chore.is_out()).cloned();
+        let chore =
+            w.cluster.all_chores().find(|chore| chore.node == node && chore.is_out()).cloned();
         w.report(node, chore.unwrap().attempt_ref(), true, Some(exited(exit_code)));
     };
     assign(&mut w, task, &nodes).unwrap();
@@ -432,7 +457,8 @@ fn a_missing_common_file_is_final() {
     let task = w.gang("j", TaskAdd { max_retry_count: Some(5), ..task_add("t") }, 2);
     assign(&mut w, task, &nodes).unwrap();
     let subtask = subtasks(&w, task).remove(1);
-    let failure = AttemptOutcome::NotStarted(FailureInfo::user("BlobNotFound", "it is gone").into());
+    let failure =
+        AttemptOutcome::NotStarted(FailureInfo::user("BlobNotFound", "it is gone").into());
     w.end(nodes[1], subtask.attempt_ref(), failure);
     let record = w.record(task);
     assert_eq!(record.place, TaskPlace::Completed { result: TaskResult::Failure });

@@ -15,7 +15,8 @@ fn tell(w: &mut World, node: NodeKey, report: HookReport) {
 fn fail_prolog(w: &mut World, node: NodeKey, task: TaskKey) {
     let attempt = w.assign(node, &[task])[0];
     tell(w, node, HookReport::PrologFailed { task, reason: "over quota".to_owned() });
-    let outcome = AttemptOutcome::Interrupted { exit_code: None, cause: RestartCause::PrologFailed };
+    let outcome =
+        AttemptOutcome::Interrupted { exit_code: None, cause: RestartCause::PrologFailed };
     w.report(node, attempt, false, Some(outcome));
 }
 
@@ -25,7 +26,8 @@ fn another_job(w: &mut World, like: &str, id: &str) -> TaskKey {
     w.task(id, "t")
 }
 
-/// Compares the held jobs and the hosts: `.` in service, `d` drained for now, `D` drained until an operator acts.
+/// Compares the held jobs and the hosts: `.` in service, `d` drained for now, `D` drained until an
+/// operator acts.
 #[track_caller]
 fn check(w: &World, hosts: &str, held: &[&str]) {
     let letter = |node: NodeKey| match w.node(node).host {
@@ -34,7 +36,10 @@ fn check(w: &World, hosts: &str, held: &[&str]) {
         _ => '.',
     };
     assert_eq!(w.nodes("p").into_iter().map(letter).collect::<String>(), hosts);
-    assert_eq!(w.cluster.jobs_held_by_cluster().map(|job| job.id.as_str()).collect::<Vec<_>>(), held);
+    assert_eq!(
+        w.cluster.jobs_held_by_cluster().map(|job| job.id.as_str()).collect::<Vec<_>>(),
+        held
+    );
     assert_eq!(w.reload().digest(), w.cluster.digest());
     Watch::every_step().look(&w.cluster).unwrap();
 }
@@ -105,15 +110,23 @@ fn recovery_ends_only_the_drain_of_the_health_check() {
     let drain = |peer: &str| Action::HostMaintain { peer: peer.to_owned(), begins: true };
     let later = w.now.plus_ms(3_600_000);
     w.ok(drain("peer-1"));
-    w.ok(Action::HostDrainAt { peer: "peer-4".to_owned(), at: later, reason: "new disks".to_owned() });
-    w.change_node(nodes[5], NodeChange::DisableScheduling(DeallocationOption::TaskCompletion)).unwrap();
+    w.ok(Action::HostDrainAt {
+        peer: "peer-4".to_owned(),
+        at: later,
+        reason: "new disks".to_owned(),
+    });
+    w.change_node(nodes[5], NodeChange::DisableScheduling(DeallocationOption::TaskCompletion))
+        .unwrap();
     for node in &nodes {
         tell(&mut w, *node, HookReport::Unhealthy { reason: "no GPU".to_owned() });
     }
     check(&w, "dDdddd", &[]);
 
     w.ok(drain("peer-2"));
-    w.ok(Action::HostFailed { host: w.node(nodes[3]).host, reason: "its epilog failed".to_owned() });
+    w.ok(Action::HostFailed {
+        host: w.node(nodes[3]).host,
+        reason: "its epilog failed".to_owned(),
+    });
     for node in &nodes {
         tell(&mut w, *node, HookReport::Healthy);
     }
@@ -134,7 +147,10 @@ fn a_restore_holds_the_open_jobs_of_lote_apart_from_the_holds_of_users() {
     let jobs: Vec<JobKey> = w.cluster.jobs_to_hold_after_restore().map(|job| job.key).collect();
     w.ok(Action::RestoredJobs { jobs: jobs.clone(), are_held: true });
     check(&w, ".", &["waits", "held", "runs"]);
-    assert_eq!((w.job_record("waits").state, w.job_record("waits").version), (JobState::Active, version));
+    assert_eq!(
+        (w.job_record("waits").state, w.job_record("waits").version),
+        (JobState::Active, version)
+    );
     assert_eq!(w.record(runs).place, TaskPlace::Running { node: nodes[0] });
     assert_eq!([waits, of_azure].map(|task| w.assign(nodes[0], &[task]).len()), [0, 1]);
 
@@ -147,7 +163,10 @@ fn a_restore_holds_the_open_jobs_of_lote_apart_from_the_holds_of_users() {
 fn releasing_one_task_leaves_the_rest_of_the_job_held() {
     let (mut w, nodes) = on_trial();
     let other = w.task("bob", "other");
-    w.ok(Action::JobStart { job: job_id("bob"), change: StartChange::Release(vec![task_id("other")]) });
+    w.ok(Action::JobStart {
+        job: job_id("bob"),
+        change: StartChange::Release(vec![task_id("other")]),
+    });
     let first = w.task_named("bob", "t").key;
     assert_eq!([first, other].map(|task| w.assign(nodes[2], &[task]).len()), [0, 1]);
 }

@@ -1,4 +1,5 @@
-//! Tests the scenarios of `jobs-and-tasks.md` §13.1 (only the parts that the state machine decides).
+//! Tests the scenarios of `jobs-and-tasks.md` §13.1 (only the parts that the state machine
+//! decides).
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -7,7 +8,11 @@ use lote_types::model::*;
 use lote_types::spec::*;
 
 fn patch(world: &mut World, job: &str, patch: JobPatch) -> crate::state::Reply {
-    world.act(Action::JobPatch { job: job_id(job), condition: Condition::default(), patch: Box::new(patch) })
+    world.act(Action::JobPatch {
+        job: job_id(job),
+        condition: Condition::default(),
+        patch: Box::new(patch),
+    })
 }
 
 fn automatic(id: &str) -> JobSpec {
@@ -164,10 +169,12 @@ fn spec_j_j9_j10_pool_changes_only_while_disabled() {
 #[test]
 fn spec_j_j11_constraints_are_replaced_whole_and_only_for_later_tasks() {
     let mut w = World::new();
-    let constraints = JobConstraints { max_wall_clock: Span::from_secs(3_600), max_task_retry_count: 3 };
+    let constraints =
+        JobConstraints { max_wall_clock: Span::from_secs(3_600), max_task_retry_count: 3 };
     w.job_with(JobSpec { constraints, ..job_spec("j", "p") });
     let a = w.task("j", "a");
-    let constraints = JobConstraints { max_wall_clock: Span::from_secs(7_200), max_task_retry_count: 0 };
+    let constraints =
+        JobConstraints { max_wall_clock: Span::from_secs(7_200), max_task_retry_count: 0 };
     patch(&mut w, "j", JobPatch { constraints: Some(constraints), ..JobPatch::default() }).unwrap();
     assert_eq!(w.job_record("j").spec.constraints, constraints);
     assert_eq!(w.record(a).constraints.max_retry_count, 3);
@@ -246,7 +253,10 @@ fn spec_j_j14_a_completed_job_only_takes_a_delete() {
     // `share` and `keep` can still be patched: they matter most once the job has completed.
     let others = |text: &str| JobPatch { others: Some(text.into()), ..JobPatch::default() };
     patch(&mut w, "j", others(r#"{"share":true,"keep":true}"#)).unwrap();
-    assert_eq!(code(patch(&mut w, "j", others(r#"{"networkConfiguration":{}}"#))), RefusalCode::JobCompleted);
+    assert_eq!(
+        code(patch(&mut w, "j", others(r#"{"networkConfiguration":{}}"#))),
+        RefusalCode::JobCompleted
+    );
     w.delete("j").unwrap();
     assert_eq!(code(w.delete("j")), RefusalCode::JobNotFound);
     w.job("j", "p");
@@ -258,7 +268,8 @@ fn spec_j_j17_the_wall_clock_counts_from_creation() {
     let mut w = World::new();
     w.pool("p", 1, 1);
     let node = w.nodes("p")[0];
-    let constraints = JobConstraints { max_wall_clock: Span::from_secs(60), max_task_retry_count: 0 };
+    let constraints =
+        JobConstraints { max_wall_clock: Span::from_secs(60), max_task_retry_count: 0 };
     let job = w.job_with(JobSpec { constraints, ..job_spec("j", "p") });
     let a = w.task("j", "a");
     // Disabling and enabling the job does not move the deadline.
@@ -285,7 +296,8 @@ fn a_patched_wall_clock_that_is_over_ends_the_job_at_once() {
     w.job("j", "p");
     w.disable("j", DisableTasks::Wait).unwrap();
     w.pass_ms(10_000);
-    let constraints = JobConstraints { max_wall_clock: Span::from_secs(5), max_task_retry_count: 0 };
+    let constraints =
+        JobConstraints { max_wall_clock: Span::from_secs(5), max_task_retry_count: 0 };
     patch(&mut w, "j", JobPatch { constraints: Some(constraints), ..JobPatch::default() }).unwrap();
     assert_eq!(w.job_record("j").state, JobState::Completed);
 }
@@ -294,7 +306,10 @@ fn a_patched_wall_clock_that_is_over_ends_the_job_at_once() {
 fn spec_j_j18_patching_an_empty_job_to_terminatejob_ends_it() {
     let mut w = World::new();
     w.job("j", "p");
-    let on = JobPatch { on_all_tasks_complete: Some(AllTasksAction::TerminateJob), ..JobPatch::default() };
+    let on = JobPatch {
+        on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
+        ..JobPatch::default()
+    };
     patch(&mut w, "j", on).unwrap();
     let job = w.job_record("j");
     assert_eq!(job.state, JobState::Completed);
@@ -335,7 +350,11 @@ fn spec_j_j20_a_task_that_waits_for_ever_keeps_the_job() {
     let condition = Condition::default();
     w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("b"), condition });
     assert!(w.cluster.task(b).is_none());
-    assert_eq!(w.job_record("j").state, JobState::Completed, "deleting the last open task fires the check");
+    assert_eq!(
+        w.job_record("j").state,
+        JobState::Completed,
+        "deleting the last open task fires the check"
+    );
 }
 
 #[test]
@@ -349,9 +368,18 @@ fn spec_j_j22_an_old_etag_changes_nothing() {
     let job = job_id("j");
     for action in [
         Action::JobPatch { job: job.clone(), condition: condition.clone(), patch: Box::default() },
-        Action::JobTerminate { job: job.clone(), condition: condition.clone(), reason: None, force: false },
+        Action::JobTerminate {
+            job: job.clone(),
+            condition: condition.clone(),
+            reason: None,
+            force: false,
+        },
         Action::JobDelete { job: job.clone(), condition: condition.clone(), force: false },
-        Action::JobDisable { job: job.clone(), condition: condition.clone(), tasks: DisableTasks::Wait },
+        Action::JobDisable {
+            job: job.clone(),
+            condition: condition.clone(),
+            tasks: DisableTasks::Wait,
+        },
         Action::JobEnable { job: job.clone(), condition: condition.clone() },
     ] {
         assert_eq!(code(w.act(action)), RefusalCode::ConditionNotMet);
@@ -416,12 +444,15 @@ fn a_disable_walks_through_hundreds_of_tasks_that_stay_where_they_are() {
         w.assign(node, chunk);
     }
     w.disable("j", DisableTasks::Wait).unwrap();
-    let asked = |w: &World| w.cluster.all_tasks().filter(|task| task.ending == Some(Ending::Recall)).count();
+    let asked = |w: &World| {
+        w.cluster.all_tasks().filter(|task| task.ending == Some(Ending::Recall)).count()
+    };
     let cursor = w.cluster.cursors().next().unwrap();
     for (count, more) in [(250, true), (500, true), (600, false)] {
         assert_eq!(asked(&w), count);
         assert_eq!(w.cluster.cursors().count() == 1, more);
-        // The multi-step operation resumes where it stopped, even on a replica that was rebuilt from the rows.
+        // The multi-step operation resumes where it stopped, even on a replica that was rebuilt
+        // from the rows.
         w.cluster = w.reload();
         w.ok(Action::Continue { cursor });
     }
@@ -442,7 +473,12 @@ fn spec_j_d11_a_failing_task_ends_a_job_that_opted_in() {
     let first = w.run(node, a);
     let _ = w.run(node, b);
     w.terminate_task("j", "c").unwrap();
-    assert_eq!(w.job_record("j").state, JobState::Active, "ended by the user: {:?}", w.record(c).failure);
+    assert_eq!(
+        w.job_record("j").state,
+        JobState::Active,
+        "ended by the user: {:?}",
+        w.record(c).failure
+    );
     w.exit(node, first, 2);
     w.obey();
     assert_eq!(w.job_record("j").state, JobState::Completed);

@@ -1,4 +1,5 @@
-//! Cluster membership: admission, tokens, replacement and removal of members, and which hosts may join.
+//! Cluster membership: admission, tokens, replacement and removal of members, and which hosts may
+//! join.
 
 use crate::state::Replacing;
 use crate::state::command::{Action, Admission, TokenClaim};
@@ -29,7 +30,11 @@ fn admit(w: &mut World, token: TokenId, admission: Admission) -> Reply {
 }
 
 fn own(w: &mut World, admission: Admission) -> Reply {
-    w.act(Action::MemberAdmit { token: None, admission: Box::new(admission), replacing: Replacing::AtOnce })
+    w.act(Action::MemberAdmit {
+        token: None,
+        admission: Box::new(admission),
+        replacing: Replacing::AtOnce,
+    })
 }
 
 fn number(reply: Reply) -> u64 {
@@ -65,8 +70,11 @@ fn uses_left(w: &World, id: TokenId) -> u32 {
 #[test]
 fn a_cluster_has_one_name() {
     let settings = |id: &str| {
-        let settings =
-            ClusterSettings { cluster_id: id.to_owned(), lease_ms: 60_000, ca_certificate: "PEM".to_owned() };
+        let settings = ClusterSettings {
+            cluster_id: id.to_owned(),
+            lease_ms: 60_000,
+            ca_certificate: "PEM".to_owned(),
+        };
         Action::ClusterInit { settings: Box::new(settings) }
     };
     let mut w = World::new();
@@ -106,7 +114,10 @@ fn every_token_that_is_no_good_is_refused_by_its_own_name() {
     assert_eq!(digest(&w).0, before.0);
     w.pass_ms(HOUR_MS);
     assert_eq!(membership(admit(&mut w, good, worker("p"))), MembershipCode::TokenExpired);
-    assert_eq!(membership(w.act(Action::TokenRevoke { token: TokenId(9) })), MembershipCode::TokenNotFound);
+    assert_eq!(
+        membership(w.act(Action::TokenRevoke { token: TokenId(9) })),
+        MembershipCode::TokenNotFound
+    );
     assert_eq!(w.cluster.allowed().count(), 0);
     assert_eq!(uses_left(&w, good), 1, "refusals use nothing");
 }
@@ -119,7 +130,11 @@ fn a_lost_answer_may_be_asked_for_again() {
     assert_eq!(number(admit(&mut w, id, coordinator("b"))), 2);
     assert_eq!(uses_left(&w, id), 0);
     let moved = Admission { addresses: vec!["/ip4/10.0.0.9/tcp/1".to_owned()], ..coordinator("a") };
-    assert_eq!(number(admit(&mut w, id, moved.clone())), 1, "the same peer, its number, no further use");
+    assert_eq!(
+        number(admit(&mut w, id, moved.clone())),
+        1,
+        "the same peer, its number, no further use"
+    );
     assert_eq!(w.cluster.member("a").map(|m| &m.addresses), Some(&moved.addresses));
     assert_eq!(membership(admit(&mut w, id, coordinator("c"))), MembershipCode::TokenUsedUp);
     // A copy of the identity on another machine does not count as a repeated request.
@@ -136,7 +151,8 @@ fn a_coordinator_takes_the_place_of_another_in_one_step() {
         assert_eq!(number(own(&mut w, named(&format!("p{n}"), &format!("c{n}")))), n as u64);
     }
     assert_eq!(membership(own(&mut w, coordinator("p6"))), MembershipCode::MemberQuotaReached);
-    let instead = |peer: &str, of: &str| Admission { replaces: Some(of.to_owned()), ..named(peer, "c2") };
+    let instead =
+        |peer: &str, of: &str| Admission { replaces: Some(of.to_owned()), ..named(peer, "c2") };
     assert_eq!(membership(own(&mut w, instead("p6", "nobody"))), MembershipCode::MemberNotFound);
     assert_eq!(number(own(&mut w, instead("p6", "c2"))), 6, "numbers never come back");
     assert_eq!(number(own(&mut w, instead("p6", "c2"))), 6, "asked again");
@@ -176,7 +192,8 @@ fn left(w: &mut World, peer: &str) -> Reply {
     w.act(Action::CoordinatorLeft { peer: peer.to_owned() })
 }
 
-/// Creates `count` coordinators (`c1`, `c2`, …), with `voters` as the Raft voter sets and with those in `leaving` marked as leaving.
+/// Creates `count` coordinators (`c1`, `c2`, …), with `voters` as the Raft voter sets and with
+/// those in `leaving` marked as leaving.
 fn coordinators(count: u64, voters: &[&[u64]], leaving: &[&str]) -> World {
     let mut w = World::new();
     for number in 1..=count {
@@ -205,7 +222,14 @@ fn one_voter_leaves_at_a_time_and_a_majority_stays() {
         ("another of five", 5, &[&[1, 2, 3, 4, 5]], &["c5"], "c4", Some(CoordinatorLeaving)),
         ("another that learns", 4, &[&[1, 2, 3]], &["c3"], "c4", None),
         ("another when the first has lost its vote", 5, &[&[1, 2, 3]], &["c5"], "c3", None),
-        ("on the way from three to one", 3, &[&[1, 2, 3], &[1]], &["c3"], "c2", Some(CoordinatorLeaving)),
+        (
+            "on the way from three to one",
+            3,
+            &[&[1, 2, 3], &[1]],
+            &["c3"],
+            "c2",
+            Some(CoordinatorLeaving),
+        ),
         ("then the learner", 3, &[&[1]], &["c3"], "c2", None),
         ("then the one that stayed", 3, &[&[1]], &["c3"], "c1", Some(NoMajority)),
         ("on the way from one to three", 3, &[&[1], &[1, 2, 3]], &[], "c1", Some(NoMajority)),
@@ -297,10 +321,17 @@ fn a_removed_host_loses_everything_at_once() {
     w.ok(Action::Assign { node, tasks: vec![task] });
     w.take_events();
     w.ok(Action::MemberRemove { peer: "peer-p-host-0".to_owned() });
-    assert_eq!(w.cluster.host_by_peer("peer-p-host-0").map(|host| host.state), Some(HostState::Lost));
+    assert_eq!(
+        w.cluster.host_by_peer("peer-p-host-0").map(|host| host.state),
+        Some(HostState::Lost)
+    );
     assert_eq!(w.cluster.nodes_of(pool, None).count(), 0);
     assert_eq!(w.record(task).place, TaskPlace::Ready, "it runs elsewhere");
-    assert_eq!(w.cluster.pool(pool).unwrap().allocation, AllocationState::Resizing, "and the pool fills up");
+    assert_eq!(
+        w.cluster.pool(pool).unwrap().allocation,
+        AllocationState::Resizing,
+        "and the pool fills up"
+    );
     assert!(w.take_events().contains(&Event::MembersChanged));
     assert_eq!(membership(present(&mut w, "peer-p-host-0", "")), MembershipCode::HostNotAdmitted);
     assert_eq!(w.reload().digest(), w.cluster.digest());
@@ -331,7 +362,11 @@ fn tokens_are_bounded_and_go_a_day_after_they_expire() {
     assert_eq!(membership(w.act(more(0))), MembershipCode::TokenExists);
     assert_eq!(membership(w.act(more(5_000))), MembershipCode::TokenQuotaReached);
     w.pass_ms(HOUR_MS + TOKEN_KEPT_MS);
-    assert_eq!(membership(w.act(more(5_000))), MembershipCode::TokenQuotaReached, "known for a day");
+    assert_eq!(
+        membership(w.act(more(5_000))),
+        MembershipCode::TokenQuotaReached,
+        "known for a day"
+    );
     w.pass_ms(1);
     w.ok(more(5_000));
     assert!(w.cluster.tokens().count() < TOKENS_MAX);

@@ -39,7 +39,11 @@ fn spec_e_f5_a_node_out_of_scheduling_finishes_its_task_and_gets_no_other() {
     );
     w.obey();
     assert_eq!(w.record(a).state(), TaskState::Running);
-    assert_eq!((w.record(b).place, w.record(b).requeue_count), (TaskPlace::Ready, 0), "it had not started");
+    assert_eq!(
+        (w.record(b).place, w.record(b).requeue_count),
+        (TaskPlace::Ready, 0),
+        "it had not started"
+    );
     assert!(w.assign(node, &[b]).is_empty());
     w.exit(node, run, 0);
     assert_eq!((w.record(a).state(), w.record(a).requeue_count), (TaskState::Completed, 0));
@@ -55,14 +59,19 @@ fn spec_e_f5_a_node_out_of_scheduling_finishes_its_task_and_gets_no_other() {
 
 #[test]
 fn tasks_of_a_disabled_node_end_as_the_option_has_it() {
-    for (option, place, requeues) in
-        [(DeallocationOption::Requeue, TaskPlace::Ready, 1), (DeallocationOption::Terminate, FAILED, 0)]
-    {
+    for (option, place, requeues) in [
+        (DeallocationOption::Requeue, TaskPlace::Ready, 1),
+        (DeallocationOption::Terminate, FAILED, 0),
+    ] {
         let (mut w, node, a, _, b) = busy_node();
         w.change_node(node, disable(option)).unwrap();
         w.obey();
         assert_eq!((w.record(a).place, w.record(a).requeue_count), (place, requeues), "{option:?}");
-        assert_eq!((w.record(b).place, w.record(b).requeue_count), (TaskPlace::Ready, 0), "{option:?}");
+        assert_eq!(
+            (w.record(b).place, w.record(b).requeue_count),
+            (TaskPlace::Ready, 0),
+            "{option:?}"
+        );
         let failure = w.record(a).failure.as_ref().map(|failure| failure.code.as_str());
         assert_eq!(failure, (place == FAILED).then_some("TaskEnded"));
         assert_eq!(w.node(node).state, NodeState::Offline, "{option:?}");
@@ -87,8 +96,11 @@ fn scheduling_is_not_moved_where_it_is() {
     for change in [NodeChange::EnableScheduling, disable(DeallocationOption::Requeue)] {
         assert_eq!(code(w.change_node(node, change)), RefusalCode::OperationNotValidOnNode);
     }
-    let nobody =
-        Action::NodeChange { pool: pool_id("p"), node: "x".into(), change: NodeChange::EnableScheduling };
+    let nobody = Action::NodeChange {
+        pool: pool_id("p"),
+        node: "x".into(),
+        change: NodeChange::EnableScheduling,
+    };
     assert_eq!(code(w.act(nobody)), RefusalCode::NodeNotFound);
 }
 
@@ -117,13 +129,20 @@ fn a_node_is_made_anew_under_its_name() {
     for (option, place, requeues) in [
         (DeallocationOption::Requeue, TaskPlace::Ready, 1),
         (DeallocationOption::Terminate, FAILED, 0),
-        (DeallocationOption::TaskCompletion, TaskPlace::Completed { result: TaskResult::Success }, 0),
+        (
+            DeallocationOption::TaskCompletion,
+            TaskPlace::Completed { result: TaskResult::Success },
+            0,
+        ),
     ] {
         let (mut w, old, a, run, b) = busy_node();
         let before = w.node(old).clone();
         w.change_node(old, NodeChange::Reimage(option)).unwrap();
         if option != DeallocationOption::TaskCompletion {
-            assert_eq!(code(w.change_node(old, NodeChange::Reimage(option))), RefusalCode::NodeBeingReimaged);
+            assert_eq!(
+                code(w.change_node(old, NodeChange::Reimage(option))),
+                RefusalCode::NodeBeingReimaged
+            );
         }
         assert!(w.assign(old, &[b]).is_empty());
         if option == DeallocationOption::TaskCompletion {
@@ -138,9 +157,16 @@ fn a_node_is_made_anew_under_its_name() {
         let new = w.nodes("p")[0];
         assert_ne!(new, old);
         let node = w.node(new).clone();
-        assert_eq!((&node.id, node.host, node.allocated), (&before.id, before.host, before.allocated));
+        assert_eq!(
+            (&node.id, node.host, node.allocated),
+            (&before.id, before.host, before.allocated)
+        );
         assert_eq!((node.state, node.booted), (NodeState::Reimaging, None));
-        assert_eq!(w.cluster.departed_node(old).unwrap().id, before.id, "what ran there is known by name");
+        assert_eq!(
+            w.cluster.departed_node(old).unwrap().id,
+            before.id,
+            "what ran there is known by name"
+        );
         let pool = w.cluster.pool(node.pool).unwrap();
         assert_eq!(pool.allocation, AllocationState::Steady, "the pool is not resized");
         reloads(&w);
@@ -165,7 +191,11 @@ fn which_nodes_can_be_made_anew() {
         let (mut w, node, ..) = busy_node();
         w.phase(node, phase);
         w.obey();
-        assert_eq!(w.change_node(node, again).err().map(|refusal| refusal.code), refusal, "{phase:?}");
+        assert_eq!(
+            w.change_node(node, again).err().map(|refusal| refusal.code),
+            refusal,
+            "{phase:?}"
+        );
     }
     let (mut w, node, ..) = busy_node();
     let host = w.node(node).host;
@@ -211,7 +241,11 @@ fn spec_n6_a_node_that_starts_anew_is_the_same() {
     for (option, place, requeues) in [
         (DeallocationOption::Requeue, TaskPlace::Ready, 1),
         (DeallocationOption::Terminate, FAILED, 0),
-        (DeallocationOption::TaskCompletion, TaskPlace::Completed { result: TaskResult::Success }, 0),
+        (
+            DeallocationOption::TaskCompletion,
+            TaskPlace::Completed { result: TaskResult::Success },
+            0,
+        ),
     ] {
         let (mut w, node, a, run, b) = busy_node();
         let before = w.node(node).clone();
@@ -223,12 +257,17 @@ fn spec_n6_a_node_that_starts_anew_is_the_same() {
         }
         assert!(w.assign(node, &[b]).is_empty());
         if option == DeallocationOption::TaskCompletion {
-            assert_eq!((w.node(node).state, w.cluster.node_order(node)), (NodeState::Running, None));
+            assert_eq!(
+                (w.node(node).state, w.cluster.node_order(node)),
+                (NodeState::Running, None)
+            );
             w.obey();
             w.exit(node, run, 0);
         }
         assert_eq!(w.node(node).state, NodeState::Rebooting, "{option:?}");
-        let Some(NodeOrder::Reboot { asked }) = w.cluster.node_order(node) else { panic!("{option:?}") };
+        let Some(NodeOrder::Reboot { asked }) = w.cluster.node_order(node) else {
+            panic!("{option:?}")
+        };
         reloads(&w);
         // A confirmation of an earlier reboot request is ignored.
         w.ok(Action::NodeRebooted { node, asked: Timestamp(asked.0 - 1) });

@@ -1,4 +1,5 @@
-//! Only an attempt whose result would still be accepted may write outputs (`docs/development/decisions/0007`).
+//! Only an attempt whose result would still be accepted may write outputs
+//! (`docs/development/decisions/0007`).
 
 use crate::state::blobs::{BlobAction, Headers};
 use crate::state::command::{Action, TaskAdd};
@@ -19,17 +20,26 @@ impl Outputs {
         let mut w = World::new();
         w.pool("p", 2, 1);
         w.job("j", "p");
-        let container = BlobAction::ContainerCreate { name: "cont".to_owned(), metadata: Vec::new() };
+        let container =
+            BlobAction::ContainerCreate { name: "cont".to_owned(), metadata: Vec::new() };
         w.ok(Action::Blob(Box::new(container)));
         let nodes = w.nodes("p");
         Outputs { w, nodes, written: 0 }
     }
 
     /// Writes new content as an attempt's output, on behalf of the host `peer`.
-    fn write_as(&mut self, node: NodeKey, attempt: AttemptRef, peer: &str) -> Result<(), RefusalCode> {
+    fn write_as(
+        &mut self,
+        node: NodeKey,
+        attempt: AttemptRef,
+        peer: &str,
+    ) -> Result<(), RefusalCode> {
         self.written += 1;
-        let content =
-            Manifest { length: self.written, root: ChunkId([self.written as u8; 32]), tree: Tree::Chunk };
+        let content = Manifest {
+            length: self.written,
+            root: ChunkId([self.written as u8; 32]),
+            tree: Tree::Chunk,
+        };
         let put = BlobAction::Put {
             container: "cont".to_owned(),
             blob: "out".to_owned(),
@@ -101,7 +111,8 @@ fn an_attempt_whose_host_was_lost_does_not_replace_the_output_of_the_next() {
 
 #[test]
 fn who_may_write_when() {
-    type Case = (&'static str, fn(&mut Outputs, NodeKey, TaskKey) -> AttemptRef, Result<(), RefusalCode>);
+    type Case =
+        (&'static str, fn(&mut Outputs, NodeKey, TaskKey) -> AttemptRef, Result<(), RefusalCode>);
     let cases: [Case; 8] = [
         ("given out, its start not told yet", |o, node, task| o.w.assign(node, &[task])[0], Ok(())),
         ("running", |o, node, task| o.w.run(node, task), Ok(())),
@@ -176,7 +187,8 @@ fn nothing_but_a_blob_is_an_output() {
     let node = o.nodes[0];
     let task = o.w.task("j", "a");
     let attempt = o.w.run(node, task);
-    let delete = BlobAction::ContainerDelete { name: "cont".to_owned(), condition: Condition::default() };
+    let delete =
+        BlobAction::ContainerDelete { name: "cont".to_owned(), condition: Condition::default() };
     let producer = Producer { node, attempt };
     let peer = o.peer(node);
     let reply = o.w.act(Action::Output { producer, peer, put: Box::new(delete) });

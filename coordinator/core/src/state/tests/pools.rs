@@ -16,7 +16,11 @@ fn delete_pool(w: &mut World, pool: &str) -> crate::state::Reply {
 }
 
 fn patch_pool(w: &mut World, pool: &str, patch: PoolPatch) -> crate::state::Reply {
-    w.act(Action::PoolPatch { pool: pool_id(pool), condition: Condition::default(), patch: Box::new(patch) })
+    w.act(Action::PoolPatch {
+        pool: pool_id(pool),
+        condition: Condition::default(),
+        patch: Box::new(patch),
+    })
 }
 
 fn allocation(w: &World, pool: &str) -> AllocationState {
@@ -24,7 +28,11 @@ fn allocation(w: &World, pool: &str) -> AllocationState {
 }
 
 fn timed_out() -> Vec<ResizeError> {
-    vec![ResizeError { code: "AllocationTimedout".to_owned(), message: String::new(), values: Vec::new() }]
+    vec![ResizeError {
+        code: "AllocationTimedout".to_owned(),
+        message: String::new(),
+        values: Vec::new(),
+    }]
 }
 
 #[test]
@@ -47,7 +55,10 @@ fn spec_p_p1_growth_to_the_target() {
     w.grant(pool, host, true);
     assert_eq!(allocation(&w, "p"), AllocationState::Steady);
     let counts = w.cluster.node_counts(pool);
-    assert_eq!((counts.total(true), counts.of(true, NodeState::Idle), counts.total(false)), (2, 1, 0));
+    assert_eq!(
+        (counts.total(true), counts.of(true, NodeState::Idle), counts.total(false)),
+        (2, 1, 0)
+    );
     let more = Action::NodeGrant { pool, host, node_id: "tvm-x".to_owned(), dedicated: true };
     assert_eq!(code(w.act(more)), RefusalCode::Fenced);
 }
@@ -127,7 +138,10 @@ fn spec_p_p7_shrinking_waits_for_tasks_only_if_asked() {
         assert_eq!(w.record(a).place, place, "{option:?}");
         assert_eq!(allocation(&w, "p") == AllocationState::Steady, done, "{option:?}");
         if !done {
-            assert_eq!(code(w.act(Action::PoolSettled { pool, errors: Vec::new() })), RefusalCode::Fenced);
+            assert_eq!(
+                code(w.act(Action::PoolSettled { pool, errors: Vec::new() })),
+                RefusalCode::Fenced
+            );
             w.exit(node, run, 0);
             w.obey();
             assert_eq!(allocation(&w, "p"), AllocationState::Steady);
@@ -218,7 +232,8 @@ fn spec_p_p13_some_members_need_a_pool_without_nodes() {
     assert_eq!(w.cluster.pool(w.pool_key("p")).unwrap().spec.vm_size, "standard_d2s_v3");
 }
 
-/// While the pool has nodes, a patch may change properties that have no effect, and may remove properties that are not set.
+/// While the pool has nodes, a patch may change properties that have no effect, and may remove
+/// properties that are not set.
 #[test]
 fn members_without_effect_change_with_nodes() {
     let mut w = World::new();
@@ -298,20 +313,27 @@ fn a_node_runs_while_it_holds_a_task_and_pages_are_in_order() {
     assert_eq!(w.node(nodes[1]).state, NodeState::Idle);
     assert!(w.take_events().contains(&Event::NodeFreed { pool, node: nodes[1] }));
     let first = w.node(nodes[0]);
-    let rest: Vec<_> =
-        w.cluster.nodes_of(pool, Some((first.allocated, first.id.clone()))).map(|node| node.key).collect();
+    let rest: Vec<_> = w
+        .cluster
+        .nodes_of(pool, Some((first.allocated, first.id.clone())))
+        .map(|node| node.key)
+        .collect();
     assert_eq!(rest, nodes[1..]);
 }
 
 #[test]
 fn a_pool_that_no_host_could_serve_gets_nodes_once_it_names_another_image() {
     let mut w = World::new();
-    w.ok(Action::PoolAdd { spec: Box::new(PoolSpec { image_servable: false, ..pool_spec("p", 0, 1) }) });
-    let servable = |w: &World| w.cluster.pool_by_id(ACCOUNT, &pool_id("p")).unwrap().spec.image_servable;
+    w.ok(Action::PoolAdd {
+        spec: Box::new(PoolSpec { image_servable: false, ..pool_spec("p", 0, 1) }),
+    });
+    let servable =
+        |w: &World| w.cluster.pool_by_id(ACCOUNT, &pool_id("p")).unwrap().spec.image_servable;
     for (others, expected) in
         [("{\"resourceTags\":{}}", false), ("{\"virtualMachineConfiguration\":{}}", true)]
     {
-        patch_pool(&mut w, "p", PoolPatch { others: Some(others.into()), ..PoolPatch::default() }).unwrap();
+        patch_pool(&mut w, "p", PoolPatch { others: Some(others.into()), ..PoolPatch::default() })
+            .unwrap();
         assert_eq!(servable(&w), expected, "{others}");
     }
     assert_eq!(w.reload().digest(), w.cluster.digest());

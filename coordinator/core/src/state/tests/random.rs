@@ -1,10 +1,12 @@
-//! For any history, the state never panics, the invariants hold, a reload from the rows gives the same state, and the same log gives the
-//! same rows.
+//! For any history, the state never panics, the invariants hold, a reload from the rows gives the
+//! same state, and the same log gives the same rows.
 
 use crate::state::command::{Action, Command, IdempotencyKey};
 use crate::state::testing::random::{Op, history, history_with_chores, numbers};
 use crate::state::testing::*;
-use crate::state::{Batch, ChoreKind, ChorePlace, Cluster, Ending, Obstacle, TaskPlace, TaskRecord};
+use crate::state::{
+    Batch, ChoreKind, ChorePlace, Cluster, Ending, Obstacle, TaskPlace, TaskRecord,
+};
 use lote_types::model::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +20,13 @@ fn check(ops: &[Op]) {
     let mut rows = BTreeMap::new();
     for (at, (stamp, command)) in world.log.iter().enumerate() {
         if at == world.log.len() / 2 {
-            let stored = rows.iter().map(|(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone()));
+            let stored =
+                rows.iter().map(|(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone()));
             again = Cluster::load(stored).expect("rows that load");
         }
         let mut batch = Batch::default();
-        let command =
-            Command::decode(&command.encode(again.version()).expect("a small command")).expect("it decodes");
+        let command = Command::decode(&command.encode(again.version()).expect("a small command"))
+            .expect("it decodes");
         let _ = again.apply(*stamp, &command, &mut batch);
         for (key, value) in batch.writes {
             match value {
@@ -47,7 +50,8 @@ proptest! {
 
 #[test]
 fn random_histories_reach_the_interesting_places() {
-    // Check that the random commands make progress: a generator whose commands are all refused would prove nothing.
+    // Check that the random commands make progress: a generator whose commands are all refused
+    // would prove nothing.
     let mut next = numbers(7);
     let mut reached: BTreeMap<&str, BTreeSet<(u32, TaskKey)>> = BTreeMap::new();
     let goals = [
@@ -81,9 +85,10 @@ fn random_histories_reach_the_interesting_places() {
             };
             for chore in world.cluster.all_chores() {
                 let goal = match (chore.kind, chore.place) {
-                    (ChoreKind::Preparation, ChorePlace::Completed { result: TaskResult::Success }) => {
-                        "prepared"
-                    }
+                    (
+                        ChoreKind::Preparation,
+                        ChorePlace::Completed { result: TaskResult::Success },
+                    ) => "prepared",
                     (ChoreKind::Preparation, ChorePlace::Completed { .. }) => "failed to prepare",
                     (ChoreKind::Release, ChorePlace::Completed { .. }) => "released",
                     _ => continue,
@@ -103,7 +108,8 @@ fn random_histories_reach_the_interesting_places() {
                 if task.started.is_some() && world.cluster.array_task_spec(task.key).is_some() {
                     reached.entry("of an array").or_default().insert((round, task.key));
                 }
-                let why = world.cluster.explain_gate(task).filter(|_| task.place == TaskPlace::Dependent);
+                let why =
+                    world.cluster.explain_gate(task).filter(|_| task.place == TaskPlace::Dependent);
                 for (goal, fact) in [
                     ("held apart", why == Some(Obstacle::Held)),
                     ("waits for a counterpart", matches!(why, Some(Obstacle::Awaits { .. }))),

@@ -3,7 +3,9 @@
 use crate::state::members::history::HISTORY_MAX;
 use crate::state::testing::*;
 use crate::state::{Action, Reply};
-use lote_types::model::{BootReport, HostKey, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, Timestamp};
+use lote_types::model::{
+    BootReport, HostKey, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, Timestamp,
+};
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 
 const HOST: HostKey = HostKey(1);
@@ -82,7 +84,11 @@ fn resuming_removing_or_restoring_ends_the_request() {
 #[test]
 fn later_drains_outlast_the_reboot() {
     let mut w = world();
-    w.ok(Action::HostDrainAt { peer: peer(&w), at: w.now.plus_ms(60_000), reason: "fans".to_owned() });
+    w.ok(Action::HostDrainAt {
+        peer: peer(&w),
+        at: w.now.plus_ms(60_000),
+        reason: "fans".to_owned(),
+    });
     let planned = w.cluster.planned_drain(HOST).cloned();
     request(&mut w).unwrap();
     boot(&mut w, 2);
@@ -111,7 +117,9 @@ fn an_overdue_reboot_can_be_repeated_and_its_late_failure_is_ignored() {
     w.pass_ms(REBOOT_WITHIN_MS + 1);
     request(&mut w).unwrap();
     assert!(is_issued(&mut w));
-    assert!(!w.cluster.is_boot_news(HOST, &BootReport::RebootFailed { order, reason: String::new() }));
+    assert!(
+        !w.cluster.is_boot_news(HOST, &BootReport::RebootFailed { order, reason: String::new() })
+    );
 }
 
 #[test]

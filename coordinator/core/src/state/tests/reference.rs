@@ -1,8 +1,10 @@
-//! Tests a job's lifecycle against a reference model. Random task graphs with random exits, retries, exit conditions and user requests run
-//! on the state machine and on a model that is short enough to verify by reading. Both must be in the same state after every event.
+//! Tests a job's lifecycle against a reference model. Random task graphs with random exits,
+//! retries, exit conditions and user requests run on the state machine and on a model that is short
+//! enough to verify by reading. Both must be in the same state after every event.
 //!
-//! The model is written from `jobs-and-tasks.md` (§3.5–3.9, §5, §6), not from the state machine: it keeps the set of satisfied ids and
-//! rechecks everything each time. `PROPTEST_CASES` sets the number of histories.
+//! The model is written from `jobs-and-tasks.md` (§3.5–3.9, §5, §6), not from the state machine: it
+//! keeps the set of satisfied ids and rechecks everything each time. `PROPTEST_CASES` sets the
+//! number of histories.
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -108,8 +110,12 @@ impl Model {
         let Some(task) = self.tasks.get_mut(id) else { return };
         let success = end == End::Exited { code: 0, upload_failed: false };
         task.state = State::Completed { success };
-        let options =
-            task.ties.exit_conditions.as_ref().and_then(|it| options_for(it, end)).unwrap_or_default();
+        let options = task
+            .ties
+            .exit_conditions
+            .as_ref()
+            .and_then(|it| options_for(it, end))
+            .unwrap_or_default();
         let dependency = options.dependency.unwrap_or(if success {
             DependencyAction::Satisfy
         } else {
@@ -128,8 +134,11 @@ impl Model {
             _ if !self.acts_on_exits => {}
             ExitJobAction::None => {}
             ExitJobAction::Terminate => self.terminate("TaskFailed"),
-            // A disable in progress keeps its own option (§3.2 defines this action only for an active job).
-            ExitJobAction::Disable if self.job == JobState::Active => self.disable(DisableTasks::Requeue),
+            // A disable in progress keeps its own option (§3.2 defines this action only for an
+            // active job).
+            ExitJobAction::Disable if self.job == JobState::Active => {
+                self.disable(DisableTasks::Requeue)
+            }
             ExitJobAction::Disable => {}
         }
     }
@@ -186,7 +195,8 @@ fn options_for(conditions: &ExitConditions, end: End) -> Option<ExitOptions> {
     let default = conditions.default;
     match end {
         End::Exited { code, upload_failed } => {
-            if let Some((_, options)) = conditions.codes.iter().find(|(listed, _)| *listed == code) {
+            if let Some((_, options)) = conditions.codes.iter().find(|(listed, _)| *listed == code)
+            {
                 return Some(*options);
             }
             if let Some(range) =
@@ -237,8 +247,10 @@ impl StateAndModel {
         if ends_when_done {
             // Add a first task, because a job without tasks would end at once.
             both.add("c", TaskTies::default(), 0);
-            let patch =
-                JobPatch { on_all_tasks_complete: Some(AllTasksAction::TerminateJob), ..JobPatch::default() };
+            let patch = JobPatch {
+                on_all_tasks_complete: Some(AllTasksAction::TerminateJob),
+                ..JobPatch::default()
+            };
             let condition = Condition::default();
             both.w.ok(Action::JobPatch { job: job_id("j"), condition, patch: Box::new(patch) });
             both.model.ends_when_done = true;
@@ -255,18 +267,24 @@ impl StateAndModel {
     }
 
     fn add(&mut self, id: &'static str, ties: TaskTies, retries_max: i32) {
-        if self.model.tasks.contains_key(id) || !self.takes_tasks() || ties.depends_on.names(&task_id(id)) {
+        if self.model.tasks.contains_key(id)
+            || !self.takes_tasks()
+            || ties.depends_on.names(&task_id(id))
+        {
             return;
         }
         let add = TaskAdd { max_retry_count: Some(retries_max), ..task_add(id) };
-        let added = self
-            .w
-            .ok(Action::TasksAdd { job: job_id("j"), tasks: vec![TaskAdd { ties: ties.clone(), ..add }] });
+        let added = self.w.ok(Action::TasksAdd {
+            job: job_id("j"),
+            tasks: vec![TaskAdd { ties: ties.clone(), ..add }],
+        });
         assert!(
             matches!(&added, Outcome::TasksAdded(all) if all.iter().all(|(_, result)| result.is_ok())),
             "{added:?}"
         );
-        self.model.tasks.insert(id, ModelTask { ties, retries_max, retries: 0, state: State::Active });
+        self.model
+            .tasks
+            .insert(id, ModelTask { ties, retries_max, retries: 0, state: State::Active });
         self.told.push(format!("add {id}"));
     }
 
@@ -314,8 +332,8 @@ impl StateAndModel {
             12 => {
                 let Some(id) = pick(&any, a) else { return };
                 self.told.push(format!("reactivate {id}"));
-                let may =
-                    self.model.tasks[id].state == State::Completed { success: false } && self.takes_tasks();
+                let may = self.model.tasks[id].state == State::Completed { success: false }
+                    && self.takes_tasks();
                 assert_eq!(self.w.reactivate("j", id).is_ok(), may);
                 if may {
                     let task = self.model.tasks.entry(id);
@@ -330,8 +348,8 @@ impl StateAndModel {
                 self.model.settle();
             }
             14 => {
-                let how =
-                    [DisableTasks::Wait, DisableTasks::Requeue, DisableTasks::Terminate][usize::from(a % 3)];
+                let how = [DisableTasks::Wait, DisableTasks::Requeue, DisableTasks::Terminate]
+                    [usize::from(a % 3)];
                 if b.is_multiple_of(2) {
                     self.told.push(format!("disable {how:?}"));
                     assert_eq!(self.w.disable("j", how).is_ok(), self.takes_tasks());
@@ -356,12 +374,16 @@ impl StateAndModel {
         }
     }
 
-    /// Lets the nodes act and the retries come due, then asserts that the state machine and the model agree.
+    /// Lets the nodes act and the retries come due, then asserts that the state machine and the
+    /// model agree.
     fn check(&mut self) -> Result<(), TestCaseError> {
         self.w.obey();
         self.w.pass_ms(60_000);
-        let waiting =
-            self.w.cluster.all_tasks().filter(|task| matches!(task.place, TaskPlace::Waiting { .. }));
+        let waiting = self
+            .w
+            .cluster
+            .all_tasks()
+            .filter(|task| matches!(task.place, TaskPlace::Waiting { .. }));
         let tasks: Vec<TaskKey> = waiting.map(|task| task.key).collect();
         self.w.ok(Action::RetryDue { tasks });
         self.w.obey();
@@ -384,10 +406,22 @@ impl StateAndModel {
                 _ => State::Active,
             };
             prop_assert_eq!(state, task.state, "task {} after {:#?}", id, told);
-            prop_assert_eq!(record.retry_count, task.retries, "retries of {} after {:#?}", id, told);
+            prop_assert_eq!(
+                record.retry_count,
+                task.retries,
+                "retries of {} after {:#?}",
+                id,
+                told
+            );
             if self.model.job == JobState::Active {
                 let is_ready = record.place == TaskPlace::Ready;
-                prop_assert_eq!(is_ready, self.model.is_ready(id), "readiness of {} after {:#?}", id, told);
+                prop_assert_eq!(
+                    is_ready,
+                    self.model.is_ready(id),
+                    "readiness of {} after {:#?}",
+                    id,
+                    told
+                );
             }
         }
         Ok(())
@@ -403,15 +437,22 @@ fn options() -> BoxedStrategy<ExitOptions> {
         Just(Some(ExitJobAction::Disable)),
         Just(Some(ExitJobAction::Terminate)),
     ];
-    let dependency =
-        prop_oneof![Just(None), Just(Some(DependencyAction::Satisfy)), Just(Some(DependencyAction::Block))];
+    let dependency = prop_oneof![
+        Just(None),
+        Just(Some(DependencyAction::Satisfy)),
+        Just(Some(DependencyAction::Block))
+    ];
     (job, dependency).prop_map(|(job, dependency)| ExitOptions { job, dependency }).boxed()
 }
 
 fn conditions() -> BoxedStrategy<ExitConditions> {
     let codes = prop::collection::vec((0..4, options()), 0..3);
     let range = (0..4, 0..3, options());
-    let range = range.prop_map(|(start, more, options)| ExitCodeRange { start, end: start + more, options });
+    let range = range.prop_map(|(start, more, options)| ExitCodeRange {
+        start,
+        end: start + more,
+        options,
+    });
     let ranges = prop::collection::vec(range, 0..3);
     let one = || prop::option::of(options());
     let all = (codes, ranges, one(), one(), one());
@@ -430,7 +471,8 @@ fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskTies> {
     let ranges = prop::collection::vec((0..5_i32, 0..2_i32), 0..2);
     let all = (ids, ranges, prop::option::of(conditions()));
     let ties = all.prop_map(move |(ids, ranges, conditions)| {
-        let ranges = ranges.iter().map(|(start, more)| TaskIdRange { start: *start, end: start + more });
+        let ranges =
+            ranges.iter().map(|(start, more)| TaskIdRange { start: *start, end: start + more });
         let depends_on =
             DependsOn { ids: ids.iter().map(|id| task_id(id)).collect(), ranges: ranges.collect() };
         let without_actions = |mut conditions: ExitConditions| {
@@ -444,7 +486,8 @@ fn ties(acts_on_exits: bool) -> BoxedStrategy<TaskTies> {
             single.into_iter().flatten().for_each(|options| options.job = None);
             conditions
         };
-        let exit_conditions = if acts_on_exits { conditions } else { conditions.map(without_actions) };
+        let exit_conditions =
+            if acts_on_exits { conditions } else { conditions.map(without_actions) };
         TaskTies { depends_on, exit_conditions }
     });
     ties.boxed()
@@ -462,18 +505,19 @@ struct History {
 }
 
 fn histories() -> BoxedStrategy<History> {
-    let histories = (any::<bool>(), any::<bool>()).prop_flat_map(|(acts_on_exits, ends_when_done)| {
-        let task = (prop::sample::select(IDS.as_slice()), ties(acts_on_exits), -1..3_i32);
-        let tasks = prop::collection::vec(task, 1..10);
-        let steps = prop::collection::vec(any::<(u8, u8, u8)>(), 0..40);
-        (tasks, 0..10_usize, steps).prop_map(move |(tasks, first, steps)| History {
-            acts_on_exits,
-            ends_when_done,
-            tasks,
-            first,
-            steps,
-        })
-    });
+    let histories =
+        (any::<bool>(), any::<bool>()).prop_flat_map(|(acts_on_exits, ends_when_done)| {
+            let task = (prop::sample::select(IDS.as_slice()), ties(acts_on_exits), -1..3_i32);
+            let tasks = prop::collection::vec(task, 1..10);
+            let steps = prop::collection::vec(any::<(u8, u8, u8)>(), 0..40);
+            (tasks, 0..10_usize, steps).prop_map(move |(tasks, first, steps)| History {
+                acts_on_exits,
+                ends_when_done,
+                tasks,
+                first,
+                steps,
+            })
+        });
     histories.boxed()
 }
 

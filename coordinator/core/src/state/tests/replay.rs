@@ -12,7 +12,10 @@ fn the_same_key_answers_as_before_without_applying() {
     let add = |id: u128, names: &[&str]| Command {
         account: ACCOUNT,
         key: IdempotencyKey(id),
-        action: Action::TasksAdd { job: job_id("j"), tasks: names.iter().map(|n| task_add(n)).collect() },
+        action: Action::TasksAdd {
+            job: job_id("j"),
+            tasks: names.iter().map(|n| task_add(n)).collect(),
+        },
     };
     let first = w.apply(add(77_000, &["a", "b", "c"])).unwrap();
     let rows = w.rows.clone();
@@ -25,18 +28,26 @@ fn the_same_key_answers_as_before_without_applying() {
     let stamp = w.log.last().unwrap().0;
     let again = reloaded.apply(stamp, &add(77_000, &["a", "b", "c"]), &mut Batch::default());
     assert_eq!(again, Ok(Outcome::TasksAdded(results)));
-    let refused = w
-        .apply(Command { action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) }, ..add(77_001, &[]) });
+    let refused = w.apply(Command {
+        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
+        ..add(77_001, &[])
+    });
     let key = IdempotencyKey(77_001);
     w.delete("j").unwrap();
-    let again =
-        Command { account: ACCOUNT, key, action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) } };
+    let again = Command {
+        account: ACCOUNT,
+        key,
+        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
+    };
     assert_eq!(w.apply(again), refused);
     w.pass_ms(11 * 60 * 1000);
     w.job("other", "p");
     w.ok(Action::TasksAdd { job: job_id("other"), tasks: vec![] });
-    let again =
-        Command { account: ACCOUNT, key, action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) } };
+    let again = Command {
+        account: ACCOUNT,
+        key,
+        action: Action::JobAdd { spec: Box::new(job_spec("j", "p")) },
+    };
     assert!(w.apply(again).is_ok(), "forgotten after ten minutes");
 }
 

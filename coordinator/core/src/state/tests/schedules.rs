@@ -59,8 +59,11 @@ impl Scheduled {
     }
 
     fn record(&self) -> &ScheduleRecord {
-        let key =
-            self.w.cluster.schedule_by_id(ACCOUNT, &ScheduleId::new("s").unwrap()).expect("the schedule");
+        let key = self
+            .w
+            .cluster
+            .schedule_by_id(ACCOUNT, &ScheduleId::new("s").unwrap())
+            .expect("the schedule");
         self.w.cluster.schedule(key).unwrap()
     }
 
@@ -87,7 +90,11 @@ impl Scheduled {
 
     fn change(&mut self, change: ScheduleChange) -> Reply {
         let schedule = ScheduleId::new("s").unwrap();
-        let reply = self.w.act(Action::ScheduleChange { schedule, condition: Condition::default(), change });
+        let reply = self.w.act(Action::ScheduleChange {
+            schedule,
+            condition: Condition::default(),
+            change,
+        });
         self.w.obey();
         reply
     }
@@ -140,7 +147,8 @@ fn spec_j_r5_one_shot() {
 
 #[test]
 fn spec_j_r6_the_end_passes_while_a_job_runs() {
-    // The schedule ends before its next run time (minute 15), or after a run time that the running job overruns (minute 25).
+    // The schedule ends before its next run time (minute 15), or after a run time that the running
+    // job overruns (minute 25).
     for end in [15, 25] {
         let mut given = spec(Some(10), None);
         let w = World::new();
@@ -179,7 +187,10 @@ fn spec_j_r7_r8_disabled_and_enabled_again() {
         }
         s.until(20);
         assert_eq!(s.made_at(), expected, "enabled at {enabled_at}");
-        assert_eq!(s.record().previous_state.map(|(state, _)| state), Some(ScheduleState::Disabled));
+        assert_eq!(
+            s.record().previous_state.map(|(state, _)| state),
+            Some(ScheduleState::Disabled)
+        );
     }
 }
 
@@ -214,7 +225,9 @@ fn spec_j_r10_a_patch_is_for_jobs_to_come() {
     s.until(2);
     s.finish(1);
     s.until(10);
-    let seen = |name: &str| (s.w.job_record(name).spec.priority, s.w.job_record(name).spec.pool.to_string());
+    let seen = |name: &str| {
+        (s.w.job_record(name).spec.priority, s.w.job_record(name).spec.pool.to_string())
+    };
     assert_eq!(seen("s:job-1"), (0, "p".to_owned()));
     assert_eq!(seen("s:job-2"), (7, "q".to_owned()));
 }
@@ -222,7 +235,8 @@ fn spec_j_r10_a_patch_is_for_jobs_to_come() {
 #[test]
 fn a_schedule_without_recurrence_put_over_one_with_jobs_completes() {
     let mut s = Scheduled::every(10, None);
-    let patch = SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
+    let patch =
+        SchedulePatch { recurrence: Some(Recurrence::default()), ..SchedulePatch::default() };
     s.change(ScheduleChange::Patch(Box::new(patch))).unwrap();
     s.until(30);
     assert_eq!(s.state(), ScheduleState::Active);
@@ -314,9 +328,11 @@ fn a_month_of_jobs_of_which_some_take_too_long() {
     let mut number = 0;
     for slot in 0..30 * 6_u64 {
         s.until(slot * 240);
-        let Some((id, minute)) = s.jobs().into_iter().find(|(id, _)| *id == format!("s:job-{}", number + 1))
+        let Some((id, minute)) =
+            s.jobs().into_iter().find(|(id, _)| *id == format!("s:job-{}", number + 1))
         else {
-            // The previous job is still running. This scheduled run is skipped unless that job ends within the start window.
+            // The previous job is still running. This scheduled run is skipped unless that job ends
+            // within the start window.
             ran_over.push(slot);
             s.until(slot * 240 + 5);
             s.finish(number);

@@ -1,4 +1,5 @@
-//! Tests the scenarios of `jobs-and-tasks.md` §13.4 and §13.5 on managers and auto pools (only the parts that the state machine decides).
+//! Tests the scenarios of `jobs-and-tasks.md` §13.4 and §13.5 on managers and auto pools (only the
+//! parts that the state machine decides).
 
 use crate::state::command::{Action, Condition, PackageChange, ScheduleChange};
 use crate::state::testing::*;
@@ -85,7 +86,8 @@ fn a_manager_may_be_kept_from_nodes_of_low_priority() {
     w.pool_with(PoolSpec { target_dedicated: 1, target_low_priority: 1, ..pool_spec("p", 1, 1) });
     let key = managed(&mut w, ManagerTask { allow_low_priority_node: false, ..manager(true) });
     let nodes = w.nodes("p");
-    let (dedicated, low): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| w.node(*node).dedicated);
+    let (dedicated, low): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|node| w.node(*node).dedicated);
     assert!(w.assign(low[0], &[key]).is_empty());
     w.run(dedicated[0], key);
 }
@@ -103,7 +105,10 @@ fn spec_j_s7_the_job_ends_with_its_manager() {
     assert_eq!(w.job_record("j").state, JobState::Terminating);
     w.obey();
     let job = w.job_record("j");
-    assert_eq!((job.state, job.terminate_reason.as_deref()), (JobState::Completed, Some("JMComplete")));
+    assert_eq!(
+        (job.state, job.terminate_reason.as_deref()),
+        (JobState::Completed, Some("JMComplete"))
+    );
     assert_eq!(w.record(a).failure.as_ref().unwrap().code, "TaskEnded");
 }
 
@@ -129,7 +134,8 @@ fn spec_j_s9_a_manager_that_does_not_end_its_job() {
     let mut w = World::new();
     w.pool("p", 1, 1);
     let node = w.nodes("p")[0];
-    let spec = JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec("j", "p") };
+    let spec =
+        JobSpec { on_all_tasks_complete: AllTasksAction::TerminateJob, ..job_spec("j", "p") };
     add(&mut w, JobSpec { manager: Some(Box::new(manager(false))), ..spec }).unwrap();
     let key = w.task_named("j", "manager").key;
     let run = w.run(node, key);
@@ -200,7 +206,8 @@ fn spec_j_s10_s11_a_pool_lives_as_long_as_its_job_unless_it_is_kept() {
         w.delete("j").unwrap();
         w.obey();
         assert_eq!(w.cluster.pool_by_id(ACCOUNT, &pool).is_some(), keep);
-        // Deleting a job without terminating it first also deletes its auto pool, unless `keepAlive` is set.
+        // Deleting a job without terminating it first also deletes its auto pool, unless
+        // `keepAlive` is set.
         let other = pool_of(&w, "k");
         w.delete("k").unwrap();
         w.obey();
@@ -214,8 +221,14 @@ fn spec_j_s13_a_job_whose_pool_cannot_be_made_is_completed_and_says_why() {
     for n in 0..POOLS_MAX {
         w.ok(Action::PoolAdd { spec: Box::new(pool_spec(&format!("p{n}"), 0, 1)) });
     }
-    add(&mut w, JobSpec { manager: Some(Box::new(manager(true))), ..pooled(auto(PoolLifetime::Job, false)) })
-        .unwrap();
+    add(
+        &mut w,
+        JobSpec {
+            manager: Some(Box::new(manager(true))),
+            ..pooled(auto(PoolLifetime::Job, false))
+        },
+    )
+    .unwrap();
     let job = w.job_record("j");
     assert_eq!((job.state, job.ended), (JobState::Completed, Some(w.now)));
     let error = job.scheduling_error.as_ref().unwrap();
@@ -285,8 +298,10 @@ fn scheduled(w: &mut World, job: JobSpec) -> Reply {
 }
 
 fn replace_job(schedule: &ScheduleId, job: JobSpec) -> Action {
-    let change =
-        ScheduleChange::Patch(Box::new(SchedulePatch { job: Some(job), ..SchedulePatch::default() }));
+    let change = ScheduleChange::Patch(Box::new(SchedulePatch {
+        job: Some(job),
+        ..SchedulePatch::default()
+    }));
     Action::ScheduleChange { schedule: schedule.clone(), condition: Condition::default(), change }
 }
 
@@ -317,13 +332,18 @@ fn packages_of_a_schedules_manager_are_looked_for_at_once_and_may_be_deleted_lat
     assert_eq!(code(refused), RefusalCode::InvalidApplicationPackageReferences);
     let container = "c".to_owned();
     let blob = "b".to_owned();
-    let activate = PackageChange::Activate { version: version.clone(), container, blob, is_default: false };
+    let activate =
+        PackageChange::Activate { version: version.clone(), container, blob, is_default: false };
     change(&mut w, activate);
     scheduled(&mut w, job.clone()).unwrap();
     change(&mut w, PackageChange::Delete { version });
     let id = ScheduleId::new("s").unwrap();
     next_job(&mut w, &id, "s:job-1");
-    assert_eq!(w.task_named("s:job-2", "manager").place, TaskPlace::Ready, "its node says what is missing");
+    assert_eq!(
+        w.task_named("s:job-2", "manager").place,
+        TaskPlace::Ready,
+        "its node says what is missing"
+    );
     let refused = w.act(replace_job(&id, job));
     assert_eq!(code(refused), RefusalCode::InvalidApplicationPackageReferences);
 }

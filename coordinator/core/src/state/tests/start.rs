@@ -1,4 +1,5 @@
-//! Tests start conditions (hold, begin time and dependencies), separately and combined, and job retries.
+//! Tests start conditions (hold, begin time and dependencies), separately and combined, and job
+//! retries.
 
 use crate::leader::due;
 use crate::state::command::{FirstTasks, SteppedRange, TaskArray, WholeJob};
@@ -24,7 +25,8 @@ fn spec(id: &str, start: StartConditions) -> JobSpec {
 
 /// Makes a job whose tasks have the numbers `first..first + count`.
 fn make_with(w: &mut World, spec: JobSpec, first: u32, count: u32) -> Reply {
-    let array = TaskArray { numbers: SteppedRange { first, step: 1, count }, task: task_add("any") };
+    let array =
+        TaskArray { numbers: SteppedRange { first, step: 1, count }, task: task_add("any") };
     let tasks = FirstTasks::Array(Box::new(array));
     w.act(Action::JobsMake { jobs: vec![WholeJob { spec, after: Vec::new(), tasks }] })
 }
@@ -138,7 +140,10 @@ fn a_waiting_job_of_version_10_can_be_held_after_the_upgrade() {
     w.ok(Action::JobFollow { job: job_id("j"), others: vec![(job_id("first"), JobEnd::Any)] });
     let too_early = RefusalCode::OperationInvalidForCurrentState;
     assert_eq!(code(change(&mut w, "j", StartChange::Hold(Vec::new()))), too_early);
-    assert_eq!(code(make_with(&mut w, spec("new", after([on("first", Until::Ended)])), 1, 1)), too_early);
+    assert_eq!(
+        code(make_with(&mut w, spec("new", after([on("first", Until::Ended)])), 1, 1)),
+        too_early
+    );
     w.ok(Action::VersionRaise { to: ClusterVersion::V11, witnesses: Vec::new() });
     change(&mut w, "j", StartChange::Hold(Vec::new())).unwrap();
     change(&mut w, "j", StartChange::Release(Vec::new())).unwrap();
@@ -153,8 +158,10 @@ fn a_job_waits_for_a_start_for_one_task_or_for_any() {
     make(&mut w, "a", 2, free());
     make(&mut w, "b", 1, free());
     let of_task = |until| JobDependency { task: Some(task_id("1")), ..on("a", until) };
-    let either =
-        || StartConditions { after_any: true, ..after([of_task(Until::Failed), on("b", Until::Succeeded)]) };
+    let either = || StartConditions {
+        after_any: true,
+        ..after([of_task(Until::Failed), on("b", Until::Succeeded)])
+    };
     make(&mut w, "started", 1, after([on("a", Until::Started)]));
     make(&mut w, "task", 1, after([of_task(Until::Succeeded)]));
     make(&mut w, "not", 1, after([of_task(Until::Failed)]));
@@ -183,7 +190,10 @@ fn a_job_that_can_never_start_is_skipped_or_refused_or_waits() {
     assert!(w.job_record("skipped").is_skipped());
     assert_eq!(w.job_record("skipped").counts.active, 2_500);
     make(&mut w, "waits", 1, wish(IfNever::Wait));
-    assert!(why(&w, "waits", "1").starts_with("its dependency cannot be met (bad: 0 succeeded, 1 failed)"));
+    assert!(
+        why(&w, "waits", "1")
+            .starts_with("its dependency cannot be met (bad: 0 succeeded, 1 failed)")
+    );
     change(&mut w, "waits", StartChange::After { jobs: Vec::new(), any: false }).unwrap();
     assert!(is_ready(&w, "waits", "1"));
 }
@@ -200,7 +210,10 @@ fn wrong_conditions_are_refused_and_change_nothing() {
     for (wrong, expected) in [
         (all(vec![on("b", Until::Ended)]), invalid),
         (all(vec![on("nobody", Until::Ended)]), RefusalCode::JobNotFound),
-        (all(vec![JobDependency::new(OtherJob::Number(JobKey(99)), Until::Ended)]), RefusalCode::JobNotFound),
+        (
+            all(vec![JobDependency::new(OtherJob::Number(JobKey(99)), Until::Ended)]),
+            RefusalCode::JobNotFound,
+        ),
         (
             all(vec![JobDependency { task: Some(task_id("7")), ..on("b", Until::Ended) }]),
             RefusalCode::TaskNotFound,
@@ -270,7 +283,10 @@ fn each_task_waits_for_its_counterpart() {
     let failure = w.task_named("b", "3").failure.as_deref().unwrap();
     assert_eq!(*failure, FailureInfo::skipped("a: task 3 failed"));
     end(&mut w, "a", "2", 0);
-    assert!(w.task_named("b", "4").failure.is_some(), "it has no counterpart, and the job has failed");
+    assert!(
+        w.task_named("b", "4").failure.is_some(),
+        "it has no counterpart, and the job has failed"
+    );
     w.delete("a").unwrap();
     end(&mut w, "b", "1", 0);
     end(&mut w, "b", "2", 0);
@@ -304,8 +320,9 @@ fn a_retry_repairs_its_job_for_those_that_wait() {
         let counts = w.cluster.latest_counts(w.job_record("a"));
         (counts.active, counts.succeeded, counts.failed)
     };
-    let followers =
-        |w: &World| w.cluster.skipped_followers(a).iter().map(|job| job.id.to_string()).collect::<Vec<_>>();
+    let followers = |w: &World| {
+        w.cluster.skipped_followers(a).iter().map(|job| job.id.to_string()).collect::<Vec<_>>()
+    };
     assert_eq!(followers(&w), ["skipped"]);
     make_with(&mut w, JobSpec { retry_of: Some(a), ..spec("a-1", free()) }, 2, 2).unwrap();
     assert_eq!((counts(&w), state(&w, "a")), ((2, 1, 0), JobState::Completed));
@@ -317,7 +334,8 @@ fn a_retry_repairs_its_job_for_those_that_wait() {
     let retry_of = Some(w.job_record("a-1").key);
     make_with(&mut w, JobSpec { retry_of, ..spec("a-2", free()) }, 3, 1).unwrap();
     let retry_of = Some(w.job_record("skipped").key);
-    make_with(&mut w, JobSpec { retry_of, ..spec("skipped-1", needs_a(IfNever::Refuse)) }, 1, 1).unwrap();
+    make_with(&mut w, JobSpec { retry_of, ..spec("skipped-1", needs_a(IfNever::Refuse)) }, 1, 1)
+        .unwrap();
     assert!(followers(&w).is_empty());
     end(&mut w, "a-2", "3", 0);
     assert_eq!(counts(&w), (0, 3, 0));

@@ -29,7 +29,8 @@ fn world() -> World {
 /// Adds a task that needs `slots` slots and depends on the tasks in `on`.
 fn add(w: &mut World, id: &str, slots: u16, on: &[&str]) -> TaskKey {
     let ids = on.iter().map(|id| task_id(id)).collect();
-    let ties = TaskTies { depends_on: DependsOn { ids, ranges: Vec::new() }, ..TaskTies::default() };
+    let ties =
+        TaskTies { depends_on: DependsOn { ids, ranges: Vec::new() }, ..TaskTies::default() };
     let task = TaskAdd { slots, ..task_add(id) };
     w.ok(Action::TasksAdd { job: job_id("j"), tasks: vec![TaskAdd { ties, ..task }] });
     w.task_named("j", id).key
@@ -51,7 +52,12 @@ fn what_waits_for_ever_and_what_does_not() {
         ("later", 1, &["to-come"], None),
         ("large-later", 3, &["to-come"], Some("needs 3 slots")),
         ("blocked", 1, &["fails"], Some("depends on task `fails`, which ended without")),
-        ("never", 1, &["first"], Some("depends on `first`, which is the id of the job's preparation")),
+        (
+            "never",
+            1,
+            &["first"],
+            Some("depends on `first`, which is the id of the job's preparation"),
+        ),
         // This task depends on a cycle but is not part of it.
         ("behind", 1, &["a"], None),
     ] {
@@ -70,5 +76,8 @@ fn what_waits_for_ever_and_what_does_not() {
     let waiting: Vec<_> = w.cluster.waiting(job).collect();
     let large = waiting.iter().find(|waiting| waiting.example == task_id("large")).unwrap();
     assert_eq!((large.tasks, large.never.is_some()), (1, true));
-    assert!(waiting.iter().any(|waiting| waiting.tasks == 2), "two wait for `to-come`: {waiting:?}");
+    assert!(
+        waiting.iter().any(|waiting| waiting.tasks == 2),
+        "two wait for `to-come`: {waiting:?}"
+    );
 }

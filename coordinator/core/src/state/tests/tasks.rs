@@ -1,4 +1,5 @@
-//! Tests the scenarios of `jobs-and-tasks.md` §13.2 and §13.4 (only the parts that the state machine decides).
+//! Tests the scenarios of `jobs-and-tasks.md` §13.2 and §13.4 (only the parts that the state
+//! machine decides).
 
 use crate::state::command::{Action, Condition, TaskAdd};
 use crate::state::testing::*;
@@ -90,12 +91,17 @@ fn a_task_that_is_requeued_runs_again_however_it_ends() {
         w.act(Action::TaskRequeue { job: job_id("j"), task: task_id("a"), condition })
     };
     requeue(&mut w).unwrap();
-    assert_eq!((w.record(a).place, w.record(a).requeue_count), (TaskPlace::Ready, 0), "it waits anyway");
+    assert_eq!(
+        (w.record(a).place, w.record(a).requeue_count),
+        (TaskPlace::Ready, 0),
+        "it waits anyway"
+    );
     for (count, outcome) in (1..).zip([exited(0), exited(3), killed()]) {
         let run = w.run(node, a);
         w.take_events();
         requeue(&mut w).unwrap();
-        let kills = w.take_events().into_iter().filter(|event| matches!(event, Event::Kill { .. })).count();
+        let kills =
+            w.take_events().into_iter().filter(|event| matches!(event, Event::Kill { .. })).count();
         assert_eq!((kills, w.record(a).place), (1, TaskPlace::Running { node }));
         w.end(node, run, outcome);
         assert_eq!((w.record(a).place, w.record(a).requeue_count), (TaskPlace::Ready, count));
@@ -137,7 +143,11 @@ fn spec_j_t7_tasks_capture_the_retry_count_of_their_job() {
     let a = w.task("j", "a");
     let constraints = JobConstraints { max_task_retry_count: 5, ..JobConstraints::default() };
     let patch = lote_types::spec::JobPatch { constraints: Some(constraints), ..Default::default() };
-    w.ok(Action::JobPatch { job: job_id("j"), condition: Condition::default(), patch: Box::new(patch) });
+    w.ok(Action::JobPatch {
+        job: job_id("j"),
+        condition: Condition::default(),
+        patch: Box::new(patch),
+    });
     let b = w.task("j", "b");
     let count = |task| w.record(task).constraints.max_retry_count;
     assert_eq!((count(a), count(b)), (1, 5));
@@ -152,7 +162,10 @@ fn spec_j_t8_t10_each_task_of_a_collection_stands_alone() {
     let mut w = World::new();
     w.job("j", "p");
     w.task("j", "B");
-    let add = Action::TasksAdd { job: job_id("j"), tasks: vec![task_add("a"), task_add("b"), task_add("A")] };
+    let add = Action::TasksAdd {
+        job: job_id("j"),
+        tasks: vec![task_add("a"), task_add("b"), task_add("A")],
+    };
     let Outcome::TasksAdded(results) = w.ok(add.clone()) else { panic!("no results") };
     let codes = |results: Vec<(TaskId, Result<_, crate::state::Refusal>)>| {
         results.into_iter().map(|(_, result)| result.err().map(|r| r.code)).collect::<Vec<_>>()
@@ -181,7 +194,10 @@ fn spec_j_t11_a_task_too_large_for_any_node_waits_and_harms_nobody() {
     let b = w.task("j", "b");
     assert_eq!(w.assign(node, &[a, b]).len(), 1);
     assert_eq!(w.record(a).place, TaskPlace::Ready);
-    assert_eq!(w.cluster.explain_task(a).unwrap().to_string(), "needs 3 slots, the largest node has 2");
+    assert_eq!(
+        w.cluster.explain_task(a).unwrap().to_string(),
+        "needs 3 slots, the largest node has 2"
+    );
 }
 
 #[test]
@@ -214,7 +230,11 @@ fn spec_j_t14_deleting_a_running_task() {
     assert!(w.cluster.task(a).is_none());
     let events = w.take_events();
     assert!(events.contains(&Event::Kill { node, attempt: run, reason: KillReason::Fenced }));
-    assert!(events.iter().any(|e| matches!(e, Event::Clean { directory, .. } if directory.task_id == "a")));
+    assert!(
+        events
+            .iter()
+            .any(|e| matches!(e, Event::Clean { directory, .. } if directory.task_id == "a"))
+    );
     w.exit(node, run, 0);
     assert!(w.cluster.task(a).is_none());
     let b = w.task("j", "a");
@@ -244,7 +264,11 @@ fn spec_j_t15_put_replaces_all_constraints() {
     let limits = w.record(a).constraints;
     assert_eq!(limits.retention, Span::from_secs(3_600));
     assert_eq!((limits.max_wall_clock, limits.max_retry_count), (Span::UNLIMITED, 0));
-    assert!(w.take_events().contains(&Event::WallClock { node, attempt: run, wall_clock_ms: None }));
+    assert!(w.take_events().contains(&Event::WallClock {
+        node,
+        attempt: run,
+        wall_clock_ms: None
+    }));
     w.exit(node, run, 1);
     assert_eq!(w.record(a).place, FAILED, "the lowered retry count decides");
     assert_eq!(code(put(&mut w)), RefusalCode::TaskCompleted);
@@ -269,8 +293,9 @@ fn every_reason_to_wait_is_told() {
     let (mut w, node) = one_node(1);
     let a = w.task("j", "a");
     let b = w.task_with("j", retries("b", 5));
-    let why =
-        |w: &World, task| w.cluster.explain_task(task).map(|reason| reason.to_string()).unwrap_or_default();
+    let why = |w: &World, task| {
+        w.cluster.explain_task(task).map(|reason| reason.to_string()).unwrap_or_default()
+    };
     assert_eq!(why(&w, a), "it is about to be given to a node");
     let given = w.assign(node, &[a]);
     assert_eq!(why(&w, a), format!("node {node} has it and will start it"));
@@ -279,14 +304,17 @@ fn every_reason_to_wait_is_told() {
     assert_eq!(why(&w, a), "");
     w.terminate_task("j", "a").unwrap();
     w.reactivate("j", "a").unwrap();
-    assert_eq!(why(&w, a), format!("node {node} has not confirmed that its previous run has ended"));
+    assert_eq!(
+        why(&w, a),
+        format!("node {node} has not confirmed that its previous run has ended")
+    );
     w.obey();
     attempt(&mut w, node, b, 1);
     attempt(&mut w, node, b, 1);
     assert_eq!(why(&w, b), format!("its retry is due at {}", w.now.plus_ms(1_000)));
     w.phase(node, lote_types::protocol::host::NodePhase::Unusable);
-    let unusable = "none of the 1 nodes of its pool takes tasks, 1 as their start task failed or they are unusable \
-                    (`lote pool list`, `lote node list`)";
+    let unusable = "none of the 1 nodes of its pool takes tasks, 1 as their start task failed or \
+                    they are unusable (`lote pool list`, `lote node list`)";
     assert_eq!(why(&w, a), unusable);
 }
 
@@ -298,7 +326,10 @@ fn a_task_older_than_half_a_year_leaves_the_queue() {
     w.job("after-the-leap", "p");
     w.pass_ms(crate::state::LEAP_MS);
     assert!(w.assign(node, &[a]).is_empty());
-    assert_eq!(w.cluster.explain_task(a).unwrap().to_string(), "it was added more than 180 days ago");
+    assert_eq!(
+        w.cluster.explain_task(a).unwrap().to_string(),
+        "it was added more than 180 days ago"
+    );
     assert!(w.cluster.pool_ready(w.pool_key("p")).unwrap().is_empty());
     assert_eq!(w.record(a).state(), TaskState::Active);
 }

@@ -39,7 +39,11 @@ fn all_attempts_count_and_waiting_ends_with_the_latest_start() {
     // A reactivated task keeps its earlier run time, and a deleted task's times leave the totals.
     w.reactivate("j", "b").unwrap();
     assert_eq!(seconds(&w).0, 20);
-    w.ok(Action::TaskDelete { job: job_id("j"), task: task_id("a"), condition: Condition::default() });
+    w.ok(Action::TaskDelete {
+        job: job_id("j"),
+        task: task_id("a"),
+        condition: Condition::default(),
+    });
     assert_eq!(seconds(&w), (5, 14, 0));
 }
 

@@ -38,10 +38,13 @@ fn what_the_version_comes_to() {
         to: ClusterVersion(to),
         until: until
             .iter()
-            .map(|(peer, told)| ((*peer).to_owned(), told.map(|(oldest, newest)| range(oldest, newest))))
+            .map(|(peer, told)| {
+                ((*peer).to_owned(), told.map(|(oldest, newest)| range(oldest, newest)))
+            })
             .collect(),
     };
-    // Columns: current version (0: none recorded), whether it is held, coordinators, their reported ranges, expected plan.
+    // Columns: current version (0: none recorded), whether it is held, coordinators, their reported
+    // ranges, expected plan.
     for (current, held, coordinators, told, expected) in [
         (0, false, &["a"][..], &[("a", 1, 2)][..], raise(2, &[("a", 1, 2)])),
         (2, false, &["a"], &[("a", 1, 2)], UpgradePlan::Newest),
@@ -52,7 +55,8 @@ fn what_the_version_comes_to() {
         (1, false, &["a", "b"], &[("a", 1, 2)], waits(2, &[("b", None)])),
         (1, true, &["a", "b"], &[("a", 1, 2)], waits(2, &[("b", None)])),
         (1, false, &["a"], &[("a", 1, 2), ("b", 1, 1)], raise(2, &[("a", 1, 2)])),
-        // The first version upgrade, like later ones, goes to the highest version that all coordinators support.
+        // The first version upgrade, like later ones, goes to the highest version that all
+        // coordinators support.
         (0, false, &["a", "b"], &[("a", 1, 2), ("b", 1, 1)], raise(1, &[("a", 1, 2), ("b", 1, 1)])),
         (1, false, &["a", "b"], &[("a", 1, 3), ("b", 1, 4)], raise(3, &[("a", 1, 3), ("b", 1, 4)])),
         (3, false, &["a", "b"], &[("a", 1, 3), ("b", 3, 4)], waits(4, &[("a", Some((1, 3)))])),
@@ -60,8 +64,10 @@ fn what_the_version_comes_to() {
         (1, false, &["a", "b"], &[("a", 1, 2), ("b", 3, 4)], waits(4, &[("a", Some((1, 2)))])),
         (2, false, &["a"], &[], UpgradePlan::Newest),
     ] {
-        let said: BTreeMap<String, SupportedVersions> =
-            told.iter().map(|&(peer, oldest, newest)| (peer.to_owned(), range(oldest, newest))).collect();
+        let said: BTreeMap<String, SupportedVersions> = told
+            .iter()
+            .map(|&(peer, oldest, newest)| (peer.to_owned(), range(oldest, newest)))
+            .collect();
         let current = (current > 0).then_some(ClusterVersion(current));
         let found = prospect(current, held, coordinators.iter().copied(), &said);
         assert_eq!(found, expected, "at {current:?}, held {held}, {coordinators:?}, {told:?}");
@@ -73,7 +79,11 @@ fn a_build_that_cannot_work_here_is_told_both_versions_and_the_remedy() {
     for (supported, cluster, words) in [
         (range(1, 2), 1, &[][..]),
         (range(1, 2), 2, &[]),
-        (range(1, 2), 3, &["version 3", "lote 9.9", "versions 1 to 2", "start a newer build", "hold"]),
+        (
+            range(1, 2),
+            3,
+            &["version 3", "lote 9.9", "versions 1 to 2", "start a newer build", "hold"],
+        ),
         (range(1, 1), 2, &["version 2", "version 1 alone"]),
         (range(3, 4), 2, &["version 2", "versions 3 to 4", "by way of", "version 3 as well"]),
     ] {
@@ -90,8 +100,16 @@ fn what_a_build_says_of_itself_reads_back_and_nonsense_does_not() {
     let own = (software().to_owned(), supported());
     assert_eq!(read_build(&build()), Some(own.clone()));
     assert_eq!(parse_build_text(&build_text()), Some(own));
-    for text in ["", "0.1.0", "0.1.0/1", "0.1.0/2-1", "0.1.0/0-1", "0.1.0/a-b", "a b/1-2", "x/1-99999999999"]
-    {
+    for text in [
+        "",
+        "0.1.0",
+        "0.1.0/1",
+        "0.1.0/2-1",
+        "0.1.0/0-1",
+        "0.1.0/a-b",
+        "a b/1-2",
+        "x/1-99999999999",
+    ] {
         assert_eq!(parse_build_text(text), None, "{text}");
     }
     let long = Build { software: "x".repeat(65), oldest: 1, newest: 2 };
@@ -108,7 +126,9 @@ fn the_version_is_raised_by_the_word_of_every_coordinator_and_never_lowered() {
         w.act(Action::VersionRaise { to: ClusterVersion(to), witnesses: witnesses(told) })
     };
     let not_supported = RefusalCode::Membership(MembershipCode::VersionNotSupported);
-    for told in [&[][..], &[("a", 8, 9)], &[("a", 8, 9), ("b", 8, 8)], &[("a", 8, 9), ("b", 10, 11)]] {
+    for told in
+        [&[][..], &[("a", 8, 9)], &[("a", 8, 9), ("b", 8, 8)], &[("a", 8, 9), ("b", 10, 11)]]
+    {
         assert_eq!(code(raise(&mut w, 9, told)), not_supported, "{told:?}");
     }
     let both = [("a", 8, 9), ("b", 8, 10), ("gone", 8, 8)];
@@ -131,8 +151,10 @@ fn what_is_held_stays_until_it_is_released() {
     let mut w = World::unsaid();
     admit(&mut w, "a");
     let newer = NEWEST.0 + 1;
-    let raise =
-        |to: u32| Action::VersionRaise { to: ClusterVersion(to), witnesses: witnesses(&[("a", 1, newer)]) };
+    let raise = |to: u32| Action::VersionRaise {
+        to: ClusterVersion(to),
+        witnesses: witnesses(&[("a", 1, newer)]),
+    };
     w.ok(raise(8));
     w.ok(Action::VersionHold);
     let since = w.cluster.version_held();
@@ -146,7 +168,8 @@ fn what_is_held_stays_until_it_is_released() {
     w.ok(Action::VersionRelease);
     w.ok(Action::VersionRelease);
     assert_eq!((w.cluster.version_held(), w.reload().version_held()), (None, None));
-    // The state accepts a version that only a newer build supports. This build then refuses to load the rows.
+    // The state accepts a version that only a newer build supports. This build then refuses to load
+    // the rows.
     w.ok(raise(newer));
     assert_eq!(w.cluster.version(), ClusterVersion(newer));
     let rows = w.rows.iter().map(|(key, value)| (key.clone(), value.clone()));
@@ -154,7 +177,8 @@ fn what_is_held_stays_until_it_is_released() {
     assert!(matches!(refused, LoadError::Version(Unsupported::TooOld { .. })), "{refused}");
 }
 
-/// Tests recognise the simulated next build by its rules (ETags go up by two), which apply only once the version is raised.
+/// Tests recognise the simulated next build by its rules (ETags go up by two), which apply only
+/// once the version is raised.
 #[test]
 fn rules_of_a_version_hold_from_its_raise_on() {
     let mut w = World::unsaid();

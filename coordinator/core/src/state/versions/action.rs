@@ -6,20 +6,22 @@ use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingRun};
 use crate::state::blobs::BlobAction;
 use crate::state::certificates::CertificateChange;
 use crate::state::command::{
-    Admission, Condition, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange, SteppedRange,
-    TokenClaim,
+    Admission, Condition, CursorKey, IdempotencyKey, KeyChange, NodeChange, PackageChange,
+    SteppedRange, TokenClaim,
 };
 use crate::state::records::ClusterSettings;
 use crate::state::version::{ClusterVersion, VersionSupportReport};
 use lote_types::model::{
-    AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity, HostKey,
-    JobEnd, JobId, JobKey, MemberRole, NodeError, NodeKey, PackageReference, PoolId, PoolKey, Producer,
-    ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, TaskKey, TaskTies, Timestamp, TokenId,
-    Usage,
+    AccountId, ApplicationId, AttemptRef, BootId, DeallocationOption, DisableTasks, HostCapacity,
+    HostKey, JobEnd, JobId, JobKey, MemberRole, NodeError, NodeKey, PackageReference, PoolId,
+    PoolKey, Producer, ResizeError, ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, TaskKey,
+    TaskTies, Timestamp, TokenId, Usage,
 };
 use lote_types::protocol::host::{AttemptReport, NodePhase};
 use lote_types::versions::job::ResourceRequest;
-use lote_types::versions::job::{AutoPool, JobExtra, JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
+use lote_types::versions::job::{
+    AutoPool, JobExtra, JobPatch, JobSpec, SchedulePatch, ScheduleSpec,
+};
 use lote_types::versions::pool::{PoolExtra, PoolPatch, PoolSpec};
 use lote_types::versions::task::{TaskExtra, TaskSpec};
 use serde::{Deserialize, Serialize};

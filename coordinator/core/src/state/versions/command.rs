@@ -3,7 +3,9 @@
 use super::VERSION;
 use super::action as released;
 use crate::state::audit::AuditedChange;
-use crate::state::command::{Action, Command, Replacing, SIZE_MAX, ScheduleChange, TaskAdd, TaskArray};
+use crate::state::command::{
+    Action, Command, Replacing, SIZE_MAX, ScheduleChange, TaskAdd, TaskArray,
+};
 use crate::state::version::ClusterVersion;
 use lote_types::model::{AttemptFacts, AttemptRef, JobId, TaskTies};
 use lote_types::protocol::codec;
@@ -12,8 +14,8 @@ use lote_types::versions::job::{JobPatch, JobSpec, SchedulePatch, ScheduleSpec};
 use lote_types::versions::pool::{PoolPatch, PoolSpec};
 use lote_types::versions::task::{TaskExtra, TaskSpec};
 
-/// The version byte of an encoding that holds an audit log entry followed by an old-format command. Used only for commands that would be
-/// too large as text.
+/// The version byte of an encoding that holds an audit log entry followed by an old-format command.
+/// Used only for commands that would be too large as text.
 const AUDITED_VERSION: u8 = 3;
 
 /// Encodes a command in the old format; `None` if the older release has no such command.
@@ -31,18 +33,20 @@ pub fn encode(command: &Command) -> Option<Vec<u8>> {
 /// As [`encode`], but also returns `None` if the old format would drop one of the command's fields.
 pub fn encode_without_loss(command: &Command) -> Option<Vec<u8>> {
     let bytes = encode(command)?;
-    // If the command is too large even in this shortest format, return it anyway, so that the refusal states the smallest size.
-    let is_whole = bytes.len() as u64 > SIZE_MAX || decode(&bytes).is_ok_and(|read| read == *command);
+    // If the command is too large even in this shortest format, return it anyway, so that the
+    // refusal states the smallest size.
+    let is_whole =
+        bytes.len() as u64 > SIZE_MAX || decode(&bytes).is_ok_and(|read| read == *command);
     is_whole.then_some(bytes)
 }
 
 pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
-    let (deed, command): (Option<Box<AuditedChange>>, released::Command) = match codec::version_of(bytes) {
-        Some(AUDITED_VERSION) => {
-            codec::decode(AUDITED_VERSION, bytes, SIZE_MAX).map(|(deed, command)| (Some(deed), command))?
-        }
-        _ => (None, codec::decode(VERSION, bytes, SIZE_MAX)?),
-    };
+    let (deed, command): (Option<Box<AuditedChange>>, released::Command) =
+        match codec::version_of(bytes) {
+            Some(AUDITED_VERSION) => codec::decode(AUDITED_VERSION, bytes, SIZE_MAX)
+                .map(|(deed, command)| (Some(deed), command))?,
+            _ => (None, codec::decode(VERSION, bytes, SIZE_MAX)?),
+        };
     let action = match (deed, from_released(command.action)) {
         (Some(deed), action) => Action::By { deed, action: Box::new(action) },
         (None, action) => action,
@@ -50,7 +54,8 @@ pub fn decode(bytes: &[u8]) -> Result<Command, codec::Error> {
     Ok(Command { account: command.account, key: command.key, action })
 }
 
-/// Expands to a `match` that converts the commands whose fields are the same in both formats. `$arms` handles the other commands.
+/// Expands to a `match` that converts the commands whose fields are the same in both formats.
+/// `$arms` handles the other commands.
 macro_rules! convert {
     ($action:expr, $from:ident => $to:ident, { $($arms:tt)* }) => {
         convert!(@ $action, $from => $to, { $($arms)* }
@@ -207,7 +212,8 @@ fn to_released(action: Action) -> Option<released::Action> {
     }))
 }
 
-/// Converts attempt details to the list of one old-format command; `None` if they mix kinds or include a kind that the old format lacks.
+/// Converts attempt details to the list of one old-format command; `None` if they mix kinds or
+/// include a kind that the old format lacks.
 fn one_list(attempts: &[(AttemptRef, AttemptFacts)]) -> Option<FactList> {
     if attempts.iter().any(|(_, facts)| facts.others.is_some()) {
         return None;
@@ -225,7 +231,8 @@ pub fn facts_since(attempts: &[(AttemptRef, AttemptFacts)]) -> ClusterVersion {
     }
 }
 
-/// Builds the old-format command that adds these tasks, choosing the smallest of the three variants that can hold them.
+/// Builds the old-format command that adds these tasks, choosing the smallest of the three variants
+/// that can hold them.
 fn add_tasks(job: JobId, tasks: Vec<TaskAdd>) -> released::Action {
     let has_extras = has_extras(&tasks);
     let has_ties = tasks.iter().any(|task| !task.ties.is_empty());
@@ -233,7 +240,10 @@ fn add_tasks(job: JobId, tasks: Vec<TaskAdd>) -> released::Action {
     if has_extras {
         released::Action::TasksAddWith { job, tasks: tasks.collect() }
     } else if has_ties {
-        released::Action::TiedTasksAdd { job, tasks: tasks.map(|(task, ties, _)| (task, ties)).collect() }
+        released::Action::TiedTasksAdd {
+            job,
+            tasks: tasks.map(|(task, ties, _)| (task, ties)).collect(),
+        }
     } else {
         released::Action::TasksAdd { job, tasks: tasks.map(|(task, ..)| task).collect() }
     }
@@ -276,7 +286,9 @@ impl From<released::TaskArray> for TaskArray {
 impl From<released::ScheduleChange> for ScheduleChange {
     fn from(change: released::ScheduleChange) -> ScheduleChange {
         match change {
-            released::ScheduleChange::Patch(patch) => ScheduleChange::Patch(Box::new(patch.join(Vec::new()))),
+            released::ScheduleChange::Patch(patch) => {
+                ScheduleChange::Patch(Box::new(patch.join(Vec::new())))
+            }
             released::ScheduleChange::Disable => ScheduleChange::Disable,
             released::ScheduleChange::Enable => ScheduleChange::Enable,
             released::ScheduleChange::Terminate { force } => ScheduleChange::Terminate { force },

@@ -1,4 +1,5 @@
-//! Loads pools, jobs, schedules, arrays and task specs from rows in the format of the older releases.
+//! Loads pools, jobs, schedules, arrays and task specs from rows in the format of the older
+//! releases.
 
 use super::VERSION;
 use super::records as released;
@@ -34,7 +35,8 @@ pub fn array(row: &[u8]) -> Result<ArrayRecord, codec::Error> {
     Ok(ArrayRecord { key, account, job, array: array.into(), constraints, affinity })
 }
 
-/// The three old-format rows (record, cold fields, extras) of each pool, job or schedule, indexed by key suffix.
+/// The three old-format rows (record, cold fields, extras) of each pool, job or schedule, indexed
+/// by key suffix.
 struct Parts<Record, Cold, Extras> {
     records: BTreeMap<Vec<u8>, Record>,
     cold: BTreeMap<Vec<u8>, Cold>,
@@ -55,7 +57,8 @@ impl<Record, Cold, Extras: Default> Parts<Record, Cold, Extras> {
     }
 }
 
-/// Collects old-format rows during loading, because one pool, job or schedule is spread over several rows.
+/// Collects old-format rows during loading, because one pool, job or schedule is spread over
+/// several rows.
 #[derive(Default)]
 pub struct ReleasedRecords {
     pools: Parts<released::PoolRecord, PoolCold, Vec<PoolExtra>>,
@@ -64,7 +67,8 @@ pub struct ReleasedRecords {
 }
 
 impl ReleasedRecords {
-    /// Stores an old-format pool, job or schedule row; returns `false` for any other row. `key` excludes the account and table prefix.
+    /// Stores an old-format pool, job or schedule row; returns `false` for any other row. `key`
+    /// excludes the account and table prefix.
     pub fn read(&mut self, table: Table, key: &[u8], row: &[u8]) -> Result<bool, codec::Error> {
         fn insert<T: DeserializeOwned>(
             rows: &mut BTreeMap<Vec<u8>, T>,
@@ -89,7 +93,9 @@ impl ReleasedRecords {
     }
 
     pub fn pools(&mut self) -> impl Iterator<Item = Pool> {
-        self.pools.take().map(|(record, cold, extras)| pool(record, cold.unwrap_or_default(), extras))
+        self.pools
+            .take()
+            .map(|(record, cold, extras)| pool(record, cold.unwrap_or_default(), extras))
     }
 
     pub fn jobs(&mut self) -> impl Iterator<Item = Job> {
@@ -180,7 +186,11 @@ fn job(row: released::JobRecord, cold: JobCold, extras: Vec<JobExtra>) -> Job {
     Job { released: Some(ReleasedRows(extras)), ..Job::new(record) }
 }
 
-fn schedule(row: released::ScheduleRecord, cold: ScheduleCold, beside: released::ScheduleExtras) -> Schedule {
+fn schedule(
+    row: released::ScheduleRecord,
+    cold: ScheduleCold,
+    beside: released::ScheduleExtras,
+) -> Schedule {
     let spec = ScheduleSpec { id: row.id.clone(), recurrence: row.recurrence, cold };
     let record = ScheduleRecord {
         key: row.key,

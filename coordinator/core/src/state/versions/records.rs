@@ -3,9 +3,10 @@
 use super::action::TaskArray;
 use crate::state::reply::Version;
 use lote_types::model::{
-    AccountId, AllTasksAction, AllocationState, DeallocationOption, DisableTasks, FillType, JobConstraints,
-    JobId, JobKey, JobOrder, JobState, NodeKey, PoolId, PoolKey, PoolState, Recurrence, ResizeError,
-    ScheduleId, ScheduleKey, ScheduleState, Span, TaskConstraints, TaskFailureAction, TaskKey, Timestamp,
+    AccountId, AllTasksAction, AllocationState, DeallocationOption, DisableTasks, FillType,
+    JobConstraints, JobId, JobKey, JobOrder, JobState, NodeKey, PoolId, PoolKey, PoolState,
+    Recurrence, ResizeError, ScheduleId, ScheduleKey, ScheduleState, Span, TaskConstraints,
+    TaskFailureAction, TaskKey, Timestamp,
 };
 use lote_types::versions::job::JobExtra;
 use serde::{Deserialize, Serialize};

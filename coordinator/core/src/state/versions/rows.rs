@@ -1,7 +1,7 @@
 //! Writes pools, jobs, schedules and tasks as the release 430dd06 does.
 //!
-//! In that release a pool, job or schedule has up to three rows: its record, its rarely read ("cold") fields, and a list of fields added
-//! later ("extras"). A task's spec has up to two rows.
+//! In that release a pool, job or schedule has up to three rows: its record, its rarely read
+//! ("cold") fields, and a list of fields added later ("extras"). A task's spec has up to two rows.
 
 use super::records as released;
 use crate::state::index::{Job, Pool, Schedule};
@@ -17,8 +17,8 @@ use lote_types::versions::pool::{PoolExtra, PoolSpec};
 use lote_types::versions::task::TaskSpec;
 use std::mem::discriminant;
 
-/// Marks a record that is stored in the old row format. Holds its extras (fields added later) in their stored order, which depends on the
-/// order of earlier changes.
+/// Marks a record that is stored in the old row format. Holds its extras (fields added later) in
+/// their stored order, which depends on the order of earlier changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleasedRows<Extra>(pub(super) Vec<Extra>);
 
@@ -36,7 +36,8 @@ pub fn beside_pool(pool: &PoolRecord) -> [RowKey; 2] {
 }
 
 pub fn beside_job(job: &JobRecord) -> [RowKey; 2] {
-    [Table::JobCold, Table::JobExtras].map(|table| keys::key(job.account, table, &job.key.0.to_be_bytes()))
+    [Table::JobCold, Table::JobExtras]
+        .map(|table| keys::key(job.account, table, &job.key.0.to_be_bytes()))
 }
 
 pub fn beside_schedule(schedule: &ScheduleRecord) -> [RowKey; 2] {
@@ -147,7 +148,10 @@ pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleCh
     let [cold_key, extras_key] = beside_schedule(record);
     let split = || ScheduleSpec::split(spec::ScheduleSpec::clone(&record.spec));
     if matches!(change, ScheduleChange::New | ScheduleChange::Record) {
-        step.put(keys::schedule(record.account, record.key), &released::ScheduleRecord::from(record));
+        step.put(
+            keys::schedule(record.account, record.key),
+            &released::ScheduleRecord::from(record),
+        );
     }
     if matches!(change, ScheduleChange::New | ScheduleChange::Description) {
         step.put(cold_key, &split().0.cold);
@@ -161,7 +165,8 @@ pub fn put_schedule(step: &mut Step, schedule: &mut Schedule, change: ScheduleCh
         }
     };
     if writes_extras {
-        let row = released::ScheduleExtras { extras: extras.clone(), pool: record.shared_pool.clone() };
+        let row =
+            released::ScheduleExtras { extras: extras.clone(), pool: record.shared_pool.clone() };
         step.put(extras_key, &row);
     }
 }
@@ -185,7 +190,8 @@ pub fn put_task_spec(step: &mut Step, account: AccountId, task: TaskKey, spec: &
 
 pub fn put_array(step: &mut Step, array: &ArrayRecord) {
     let ArrayRecord { key, account, job, array, constraints, affinity } = array.clone();
-    let row = released::ArrayRecord { key, account, job, array: array.into(), constraints, affinity };
+    let row =
+        released::ArrayRecord { key, account, job, array: array.into(), constraints, affinity };
     step.put(keys::array(account, key), &row);
 }
 

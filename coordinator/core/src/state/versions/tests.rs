@@ -37,19 +37,23 @@ fn with_token(id: &str) -> TaskAdd {
     task
 }
 
-/// Creates a pool, a job with a task, and a schedule without jobs, each stored with all rows of the older releases' format.
+/// Creates a pool, a job with a task, and a schedule without jobs, each stored with all rows of the
+/// older releases' format.
 fn released_world() -> World {
     let mut w = World::unsaid();
     raise(&mut w, ClusterVersion::V9);
-    let registries = vec![Registry { server: "r".into(), username: "u".into(), password: "p".into() }];
+    let registries =
+        vec![Registry { server: "r".into(), username: "u".into(), password: "p".into() }];
     w.pool_with(PoolSpec { registries, ..pool_spec("p", 0, 1) });
     let spec = task_add("prepare").spec;
     let constraints = TaskConstraints::default();
-    let preparation = PreparationTask { spec, constraints, wait_for_success: true, rerun_on_reboot: true };
+    let preparation =
+        PreparationTask { spec, constraints, wait_for_success: true, rerun_on_reboot: true };
     let job = JobSpec { preparation: Some(Box::new(preparation)), ..job_spec("j", "p") };
     w.job_with(job.clone());
     w.task_with("j", with_token("t"));
-    let recurrence = Recurrence { not_before: Some(w.now.plus_ms(3_600_000)), ..Recurrence::default() };
+    let recurrence =
+        Recurrence { not_before: Some(w.now.plus_ms(3_600_000)), ..Recurrence::default() };
     let spec = Box::new(ScheduleSpec::new(ScheduleId::new("s").unwrap(), recurrence, job));
     w.ok(Action::ScheduleAdd { spec });
     w
@@ -71,7 +75,10 @@ fn delete_all(w: &mut World) {
 fn a_record_gets_one_row_with_its_first_change_after_the_raise() {
     let mut w = released_world();
     let released = spec_rows(&w);
-    assert!(released.len() == 11 && released.iter().all(|(_, version)| *version == 1), "{released:?}");
+    assert!(
+        released.len() == 11 && released.iter().all(|(_, version)| *version == 1),
+        "{released:?}"
+    );
     let pool = w.pool_record("p").spec.clone();
     let job = w.job_record("j").spec.clone();
     raise(&mut w, ClusterVersion::V10);
@@ -134,8 +141,11 @@ fn a_command_that_is_nested_too_deeply_is_an_error() {
     use crate::state::audit::{Agent, AuditedChange};
     use crate::state::blobs::BlobAction;
     let by = |depth: usize| {
-        let deed =
-            Box::new(AuditedChange { agent: Agent::Key, action: String::new(), object: String::new() });
+        let deed = Box::new(AuditedChange {
+            agent: Agent::Key,
+            action: String::new(),
+            object: String::new(),
+        });
         (0..depth).fold(Action::VersionHold, |action, _| Action::By {
             deed: deed.clone(),
             action: Box::new(action),
@@ -147,7 +157,8 @@ fn a_command_that_is_nested_too_deeply_is_an_error() {
     };
     for (depth, is_read) in [(9, false), (8, true)] {
         for action in [by(depth), holding(depth)] {
-            let command = Command { account: ACCOUNT, key: crate::state::IdempotencyKey(1), action };
+            let command =
+                Command { account: ACCOUNT, key: crate::state::IdempotencyKey(1), action };
             let bytes = command.encode(ClusterVersion::V10).unwrap();
             assert_eq!(Command::decode(&bytes).is_ok(), is_read, "{command:?}");
         }
@@ -156,23 +167,31 @@ fn a_command_that_is_nested_too_deeply_is_an_error() {
 
 #[test]
 fn the_largest_commands_of_the_release_still_fit() {
-    // Use a control character, which takes six bytes in JSON, so that the command fits only in the old format.
+    // Use a control character, which takes six bytes in JSON, so that the command fits only in the
+    // old format.
     let text = "\u{1}".repeat(SIZE_MAX as usize - 200);
     let mut task = task_add("t");
     task.spec.command_line.clone_from(&text);
-    let job =
-        Action::JobAdd { spec: Box::new(JobSpec { display_name: Some(text.clone()), ..job_spec("j", "p") }) };
-    let deed = Box::new(AuditedChange { agent: Agent::Key, action: "create job".into(), object: "j".into() });
+    let job = Action::JobAdd {
+        spec: Box::new(JobSpec { display_name: Some(text.clone()), ..job_spec("j", "p") }),
+    };
+    let deed = Box::new(AuditedChange {
+        agent: Agent::Key,
+        action: "create job".into(),
+        object: "j".into(),
+    });
     let command = |action| Command { account: ACCOUNT, key: IdempotencyKey(1), action };
-    for action in
-        [Action::TasksAdd { job: job_id("j"), tasks: vec![task] }, Action::By { deed, action: Box::new(job) }]
-    {
+    for action in [
+        Action::TasksAdd { job: job_id("j"), tasks: vec![task] },
+        Action::By { deed, action: Box::new(job) },
+    ] {
         let command = command(action);
         let bytes = command.encode(ClusterVersion::V10).unwrap();
         assert_eq!(Command::decode(&bytes).unwrap(), command);
     }
     // The old format would lose a field of this spec.
-    let spec = PoolSpec { follows_machines: true, display_name: Some(text), ..pool_spec("p", 0, 1) };
+    let spec =
+        PoolSpec { follows_machines: true, display_name: Some(text), ..pool_spec("p", 0, 1) };
     let refused = command(Action::PoolAdd { spec: Box::new(spec) }).encode(ClusterVersion::V10);
     assert!(matches!(refused, Err(codec::Error::TooLarge { .. })), "{refused:?}");
 }

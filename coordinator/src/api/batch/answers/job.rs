@@ -64,7 +64,8 @@ pub fn write_spec(object: &mut Object, version: &str, spec: &JobSpec) {
     metadata(object, &spec.metadata);
     // `enableAt` is Lote's extension to Azure's jobs; earlier releases stored the begin time in it.
     let begins = spec.start.as_ref().and_then(|start| start.not_before);
-    object.maybe_time("enableAt", begins.filter(|_| spec.others.get::<String>("enableAt").is_none()));
+    object
+        .maybe_time("enableAt", begins.filter(|_| spec.others.get::<String>("enableAt").is_none()));
     object.echo(spec.others.as_str());
 }
 

@@ -62,8 +62,8 @@ pub fn write(object: &mut Object, base: &str, node: &NodeView) {
     });
 }
 
-/// Returns `endpointConfiguration` if the pool opens ports on its nodes. There is no NAT in front of a machine, so each endpoint
-/// is the machine's own address with the same port.
+/// Returns `endpointConfiguration` if the pool opens ports on its nodes. There is no NAT in front
+/// of a machine, so each endpoint is the machine's own address with the same port.
 fn endpoints(pool: &Others, address: &str, login_port: Option<u16>) -> String {
     let network: Value = pool.get("networkConfiguration").unwrap_or_default();
     let asked = network["endpointConfiguration"]["inboundNATPools"].as_array();
@@ -74,7 +74,11 @@ fn endpoints(pool: &Others, address: &str, login_port: Option<u16>) -> String {
         })
     };
     let of_pool = asked.into_iter().flatten().map(|asked| {
-        endpoint(asked["name"].as_str().unwrap_or_default(), &asked["protocol"], &asked["backendPort"])
+        endpoint(
+            asked["name"].as_str().unwrap_or_default(),
+            &asked["protocol"],
+            &asked["backendPort"],
+        )
     });
     // `SSHRule` is Azure's name for this endpoint.
     let login = login_port.map(|port| endpoint("SSHRule", &"tcp".into(), &port.into()));
@@ -126,7 +130,8 @@ fn start_task_info(object: &mut Object, info: &StartTaskInfo) {
     object.maybe_text("result", info.result.map(result_text));
 }
 
-/// Writes the counts of one kind of node by state. Property names are in camel case, unlike the state values.
+/// Writes the counts of one kind of node by state. Property names are in camel case, unlike the
+/// state values.
 pub fn write_counts(object: &mut Object, count: impl Fn(NodeState) -> u32) {
     let mut total = 0;
     for state in NodeState::ALL {

@@ -1,5 +1,5 @@
-//! Writes response JSON for a job's manager, preparation and release tasks, their status on nodes, and the job's auto pool
-//! (`jobs-and-tasks.md` §4, §8, §9).
+//! Writes response JSON for a job's manager, preparation and release tasks, their status on nodes,
+//! and the job's auto pool (`jobs-and-tasks.md` §4, §8, §9).
 
 use super::{
     container, container_info, environment, failure_info, pool, resource_files, result_text, task,
@@ -30,7 +30,9 @@ pub fn write(object: &mut Object, job: &JobSpec) {
 pub fn pool_info(object: &mut Object, version: &str, job: &JobSpec) {
     object.object("poolInfo", |object| match &job.auto_pool {
         None => object.text("poolId", job.pool.as_str()),
-        Some(auto) => object.object("autoPoolSpecification", |object| auto_pool(object, version, auto)),
+        Some(auto) => {
+            object.object("autoPoolSpecification", |object| auto_pool(object, version, auto))
+        }
     });
 }
 
@@ -112,12 +114,18 @@ pub fn write_prepared(object: &mut Object, base: &str, prepared: &PreparationSta
         object.maybe_time("lastRetryTime", chore.last_retry);
     });
     if let Some(release) = &prepared.release {
-        object
-            .object("jobReleaseTaskExecutionInfo", |object| execution(object, prepared, release, &node_url));
+        object.object("jobReleaseTaskExecutionInfo", |object| {
+            execution(object, prepared, release, &node_url)
+        });
     }
 }
 
-fn execution(object: &mut Object, prepared: &PreparationStatusView, chore: &ChoreView, node_url: &str) {
+fn execution(
+    object: &mut Object,
+    prepared: &PreparationStatusView,
+    chore: &ChoreView,
+    node_url: &str,
+) {
     let ChoreView { record, task, container } = chore;
     object.time("startTime", record.started.unwrap_or(record.given));
     object.maybe_time("endTime", record.ended);

@@ -1,7 +1,8 @@
-//! `stats` of tasks, jobs and schedules (`jobs-and-tasks.md` §11), written where `$expand` asks for them.
+//! `stats` of tasks, jobs and schedules (`jobs-and-tasks.md` §11), written where `$expand` asks for
+//! them.
 //!
-//! CPU and disk usage arrives a few seconds after an attempt ends, and is unknown for running attempts. `readIOps` counts all read calls,
-//! including reads that reach no disk.
+//! CPU and disk usage arrives a few seconds after an attempt ends, and is unknown for running
+//! attempts. `readIOps` counts all read calls, including reads that reach no disk.
 
 use crate::api::batch::json::Object;
 use crate::api::batch::views::Stats;

@@ -1,7 +1,8 @@
 //! Writes a task as response JSON (`jobs-and-tasks.md` §5.1).
 
 use super::{
-    by_identity, container_info, environment, failure_info, resource_files, result_text, ties, user_identity,
+    by_identity, container_info, environment, failure_info, resource_files, result_text, ties,
+    user_identity,
 };
 use crate::api::batch::json::{Object, Select};
 use crate::api::batch::views::{LastNode, SubtaskView, TaskView, TaskWithSpec};
@@ -69,7 +70,9 @@ pub fn write(object: &mut Object, base: &str, whole: &TaskWithSpec) {
     });
     object.object("nodeInfo", |object| {
         // Omit the node if the task waits to run again: the task has left its previous node.
-        if let Some(place) = whole.task.place.as_ref().filter(|_| record.state() != TaskState::Active) {
+        if let Some(place) =
+            whole.task.place.as_ref().filter(|_| record.state() != TaskState::Active)
+        {
             let directory = task_directory(&whole.task.job, &record.id);
             node_info(object, base, place, &directory);
         }
@@ -121,7 +124,8 @@ pub fn result(record: &TaskRecord) -> Option<TaskResult> {
     }
 }
 
-/// The task's start time; `None` while it waits to run again, although its record still has the previous start.
+/// The task's start time; `None` while it waits to run again, although its record still has the
+/// previous start.
 pub fn started(record: &TaskRecord) -> Option<Timestamp> {
     record.started.filter(|_| matches!(record.state(), TaskState::Running | TaskState::Completed))
 }
@@ -151,7 +155,12 @@ pub fn write_subtask(object: &mut Object, base: &str, task: &TaskView, subtask: 
     object.maybe_time("startTime", record.started);
     object.maybe_time("endTime", record.ended);
     object.maybe_number("exitCode", record.exit_code.map(i64::from));
-    container_info(object, subtask.container.as_deref(), record.ended.is_some(), record.failure.as_deref());
+    container_info(
+        object,
+        subtask.container.as_deref(),
+        record.ended.is_some(),
+        record.failure.as_deref(),
+    );
     failure_info(object, record.failure.as_deref());
     object.text("state", record.state().as_str());
     object.time("stateTransitionTime", record.state_changed);

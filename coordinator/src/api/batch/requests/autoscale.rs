@@ -3,7 +3,9 @@
 use super::{Members, body};
 use crate::api::batch::errors::{Code, Error};
 use crate::autoscale::{Formula, SyntaxError};
-use crate::state::autoscale::{INTERVAL_DEFAULT_MS, INTERVAL_LEAST_MS, INTERVAL_MOST_MS, ScalingChange};
+use crate::state::autoscale::{
+    INTERVAL_DEFAULT_MS, INTERVAL_LEAST_MS, INTERVAL_MOST_MS, ScalingChange,
+};
 use lote_shared::spec::AutoScale;
 
 const FORMULA: &str = "autoScaleFormula";
@@ -18,13 +20,18 @@ pub fn settings(pool: &mut Members) -> Result<Option<AutoScale>, Error> {
     if !pool.boolean("enableAutoScale").unwrap_or(false) {
         let given = [FORMULA, INTERVAL].into_iter().find(|name| pool.has(name));
         return match given {
-            Some(name) => Err(inconsistent(name, "it means nothing unless enableAutoScale is true")),
+            Some(name) => {
+                Err(inconsistent(name, "it means nothing unless enableAutoScale is true"))
+            }
             None => Ok(None),
         };
     }
     for name in ["targetDedicatedNodes", "targetLowPriorityNodes"] {
         if pool.has(name) {
-            return Err(inconsistent(name, "the formula decides it, since enableAutoScale is true"));
+            return Err(inconsistent(
+                name,
+                "the formula decides it, since enableAutoScale is true",
+            ));
         }
     }
     let change = change(pool);

@@ -9,12 +9,15 @@ use serde_json::{Value, json};
 
 const DATA_MAX: usize = 10 * 1024;
 
-/// Parses `POST /certificates` into the thumbprint and the public data. Lote never needs the private key, so it drops the key.
+/// Parses `POST /certificates` into the thumbprint and the public data. Lote never needs the
+/// private key, so it drops the key.
 pub fn add(bytes: &[u8]) -> Result<(String, Vec<u8>), Error> {
     let mut certificate = body(bytes, "CertificateAddParameter")?;
     let thumbprint = take_thumbprint(&mut certificate)?;
     let data = certificate.required_text("data")?;
-    let data = BASE64.decode(data.trim()).map_err(|error| Error::property("data", "", error.to_string()))?;
+    let data = BASE64
+        .decode(data.trim())
+        .map_err(|error| Error::property("data", "", error.to_string()))?;
     if data.len() > DATA_MAX {
         return Err(Error::property("data", "", format!("it has more than {DATA_MAX} bytes")));
     }
@@ -27,7 +30,8 @@ pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
     if !algorithm.eq_ignore_ascii_case("sha1") {
         return Err(Error::property("thumbprintAlgorithm", algorithm, "it must be sha1"));
     }
-    let digits: String = text.chars().filter(|c| *c != ' ').map(|c| c.to_ascii_lowercase()).collect();
+    let digits: String =
+        text.chars().filter(|c| *c != ' ').map(|c| c.to_ascii_lowercase()).collect();
     if digits.len() == 40 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         Ok(digits)
     } else {
@@ -36,7 +40,10 @@ pub fn thumbprint(algorithm: &str, text: &str) -> Result<String, Error> {
 }
 
 fn take_thumbprint(members: &mut Members) -> Result<String, Error> {
-    thumbprint(&members.required_text("thumbprintAlgorithm")?, &members.required_text("thumbprint")?)
+    thumbprint(
+        &members.required_text("thumbprintAlgorithm")?,
+        &members.required_text("thumbprint")?,
+    )
 }
 
 /// Normalises the thumbprints in a pool's `certificateReferences` to their stored form.
@@ -58,5 +65,8 @@ pub fn normalise_references(pool: &mut Members) -> Result<(), Error> {
 /// The thumbprints of the certificates that a stored pool references.
 pub fn referenced(pool: &Others) -> Vec<String> {
     let references: Vec<Value> = pool.get("certificateReferences").unwrap_or_default();
-    references.iter().filter_map(|reference| reference["thumbprint"].as_str().map(str::to_owned)).collect()
+    references
+        .iter()
+        .filter_map(|reference| reference["thumbprint"].as_str().map(str::to_owned))
+        .collect()
 }

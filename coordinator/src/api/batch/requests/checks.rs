@@ -1,6 +1,8 @@
-//! The rules for values of jobs, tasks and schedules. Azure's parsers and Lote's own submissions both apply them.
+//! The rules for values of jobs, tasks and schedules. Azure's parsers and Lote's own submissions
+//! both apply them.
 //!
-//! An error names the property as the Azure Batch API does. `parent` is the path of the object that has the property; empty at the top.
+//! An error names the property as the Azure Batch API does. `parent` is the path of the object that
+//! has the property; empty at the top.
 
 use crate::api::batch::errors::{Code, Error};
 use crate::state::INSTANCES_MAX;
@@ -30,7 +32,12 @@ fn invalid(parent: &str, name: &str, value: &dyn Display, reason: &str) -> Error
 }
 
 fn invalid_constraint(parent: &str, name: &str, value: &dyn Display, reason: &str) -> Error {
-    Error::of_property(Code::InvalidConstraintValue, &path(parent, name), &value.to_string(), reason)
+    Error::of_property(
+        Code::InvalidConstraintValue,
+        &path(parent, name),
+        &value.to_string(),
+        reason,
+    )
 }
 
 /// Refuses a string with a NUL, which cannot be passed to a process.
@@ -48,12 +55,22 @@ pub fn required_text(parent: &str, name: &str, text: &str) -> Result<(), Error> 
     without_nul(parent, name, text)
 }
 
-pub fn within<T>(parent: &str, name: &str, number: i64, range: RangeInclusive<T>) -> Result<T, Error>
+pub fn within<T>(
+    parent: &str,
+    name: &str,
+    number: i64,
+    range: RangeInclusive<T>,
+) -> Result<T, Error>
 where
     T: TryFrom<i64> + PartialOrd + Display,
 {
     T::try_from(number).ok().filter(|number| range.contains(number)).ok_or_else(|| {
-        invalid(parent, name, &number, &format!("it must be from {} to {}", range.start(), range.end()))
+        invalid(
+            parent,
+            name,
+            &number,
+            &format!("it must be from {} to {}", range.start(), range.end()),
+        )
     })
 }
 
@@ -98,7 +115,9 @@ pub fn metadata(parent: &str, items: &[MetadataItem]) -> Result<(), Error> {
         } else {
             continue;
         };
-        return Err(Error::new(code).with("PropertyName", path(parent, &format!("metadata[{index}].name"))));
+        return Err(
+            Error::new(code).with("PropertyName", path(parent, &format!("metadata[{index}].name")))
+        );
     }
     Ok(())
 }
@@ -112,10 +131,17 @@ pub fn variable(parent: &str, variable: &EnvironmentSetting) -> Result<(), Error
 }
 
 pub fn priority(parent: &str, number: i64) -> Result<i16, Error> {
-    i16::try_from(number).ok().filter(|priority| (-1000..=1000).contains(priority)).ok_or_else(|| {
-        let reason = "it must be from -1000 to 1000";
-        Error::of_property(Code::OutOfRangePriority, &path(parent, "priority"), &number.to_string(), reason)
-    })
+    i16::try_from(number).ok().filter(|priority| (-1000..=1000).contains(priority)).ok_or_else(
+        || {
+            let reason = "it must be from -1000 to 1000";
+            Error::of_property(
+                Code::OutOfRangePriority,
+                &path(parent, "priority"),
+                &number.to_string(),
+                reason,
+            )
+        },
+    )
 }
 
 pub fn max_parallel_tasks(parent: &str, number: i64) -> Result<i32, Error> {
@@ -129,14 +155,21 @@ pub fn max_parallel_tasks(parent: &str, number: i64) -> Result<i32, Error> {
 
 pub fn retry_count(parent: &str, number: i64) -> Result<i32, Error> {
     let count = i32::try_from(number).ok().filter(|count| *count >= -1);
-    count.ok_or_else(|| invalid_constraint(parent, "maxTaskRetryCount", &number, "it must be -1 or more"))
+    count.ok_or_else(|| {
+        invalid_constraint(parent, "maxTaskRetryCount", &number, "it must be -1 or more")
+    })
 }
 
 /// Checks a time limit; `None` is unlimited.
 pub fn wall_clock(parent: &str, span: Option<Span>) -> Result<Span, Error> {
     let span = span.unwrap_or(Span::UNLIMITED);
     if span <= Span::default() {
-        return Err(invalid_constraint(parent, "maxWallClockTime", &span, "it must be longer than nothing"));
+        return Err(invalid_constraint(
+            parent,
+            "maxWallClockTime",
+            &span,
+            "it must be longer than nothing",
+        ));
     }
     Ok(span)
 }
@@ -178,7 +211,12 @@ pub fn terminal(parent: &str, rows: i64, columns: i64, term: String) -> Result<T
     Ok(Terminal { size, term })
 }
 
-pub fn warning(parent: &str, signal: String, seconds: i64, shell_only: bool) -> Result<WarnBefore, Error> {
+pub fn warning(
+    parent: &str,
+    signal: String,
+    seconds: i64,
+    shell_only: bool,
+) -> Result<WarnBefore, Error> {
     if signal_number(&signal).is_none() {
         return Err(invalid(parent, "signal", &signal, "it is no signal, as `USR1` or `10` are"));
     }

@@ -1,4 +1,5 @@
-//! Parses container settings in requests, and formats them for responses (`pools-and-nodes.md` §14).
+//! Parses container settings in requests, and formats them for responses
+//! (`pools-and-nodes.md` §14).
 
 use super::{Members, checks};
 use crate::api::batch::errors::Error;
@@ -13,14 +14,24 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
     let registries = settings.object("registry").map(registry).transpose()?;
     // An empty list differs from an absent list: it means that nothing is mounted.
     let listed = settings.has(MOUNTS);
-    let mounts = settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
+    let mounts =
+        settings.objects(MOUNTS).into_iter().map(mount).collect::<Result<Vec<Mount>, Error>>()?;
     let image = settings.required_text("imageName")?;
     checks::image(&settings.path, &image)?;
     let run_options = settings.text("containerRunOptions").unwrap_or_default();
-    let in_image_directory = settings.text("workingDirectory").as_deref() == Some("containerImageDefault");
-    if listed && !in_image_directory && !mounts.iter().any(|mount| mount.source == MountSource::Task) {
-        let reason = "it must be containerImageDefault if the mounts that are listed have no Task among them";
-        return Err(Error::property(&settings.path("workingDirectory"), "taskWorkingDirectory", reason));
+    let in_image_directory =
+        settings.text("workingDirectory").as_deref() == Some("containerImageDefault");
+    if listed
+        && !in_image_directory
+        && !mounts.iter().any(|mount| mount.source == MountSource::Task)
+    {
+        let reason = "it must be containerImageDefault if the mounts that are listed have no Task \
+                      among them";
+        return Err(Error::property(
+            &settings.path("workingDirectory"),
+            "taskWorkingDirectory",
+            reason,
+        ));
     }
     Ok(Some(Container {
         settings: ContainerSettings { image, run_options, in_image_directory },
@@ -32,8 +43,9 @@ pub fn container(task: &mut Members) -> Result<Option<Container>, Error> {
 fn mount(mut mount: Members) -> Result<Mount, Error> {
     let source = mount.required_text("source")?;
     let known = MountSource::ALL.into_iter().find(|known| known.as_str() == source);
-    let source =
-        known.ok_or_else(|| Error::property(&mount.path("source"), &source, "the node has no such data"))?;
+    let source = known.ok_or_else(|| {
+        Error::property(&mount.path("source"), &source, "the node has no such data")
+    })?;
     Ok(Mount { source, read_only: mount.boolean("isReadOnly").unwrap_or(false) })
 }
 
@@ -54,7 +66,11 @@ pub fn registry(mut registry: Members) -> Result<Registry, Error> {
     }
     let found = Registry { server, username, password };
     if !found.has_good_name() {
-        return Err(Error::property(&registry.path("registryServer"), &found.server, "it names no server"));
+        return Err(Error::property(
+            &registry.path("registryServer"),
+            &found.server,
+            "it names no server",
+        ));
     }
     Ok(found)
 }

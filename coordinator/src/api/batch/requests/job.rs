@@ -4,10 +4,13 @@ use super::parts::{display_name, environment, metadata, name, retry_count, wall_
 use super::special::SpecialTasks;
 use super::{Members, body, checks, optional_body, pool, special, unread};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction};
+use lote_shared::model::{
+    AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction,
+};
 use lote_shared::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
 
-/// Job properties stored as raw JSON ([`Others`](lote_shared::model::Others)). The owner is not listed: it is derived from the caller.
+/// Job properties stored as raw JSON ([`Others`](lote_shared::model::Others)). The owner is not
+/// listed: it is derived from the caller.
 const OTHERS: [&str; 5] = ["networkConfiguration", "share", "keep", "hosts", "enableAt"];
 const TERMINATE_REASON_MAX: usize = 1_024;
 /// Maximum length of `autoPoolIdPrefix`, in characters.
@@ -29,13 +32,15 @@ pub fn add(bytes: &[u8]) -> Result<JobSpec, Error> {
     Ok(spec)
 }
 
-/// Reads all of a job's spec except its id; a schedule's `jobSpecification` has the same properties.
+/// Reads all of a job's spec except its id; a schedule's `jobSpecification` has the same
+/// properties.
 pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
     let SpecialTasks { manager, preparation, release } = special::tasks(job)?;
-    let (pool, auto_pool) = match pool_info(job)?.ok_or_else(|| Error::missing(&job.path("poolInfo")))? {
-        PoolInfo::Named(pool) => (pool, None),
-        PoolInfo::Auto(auto) => (auto.pool.id.clone(), Some(auto)),
-    };
+    let (pool, auto_pool) =
+        match pool_info(job)?.ok_or_else(|| Error::missing(&job.path("poolInfo")))? {
+            PoolInfo::Named(pool) => (pool, None),
+            PoolInfo::Auto(auto) => (auto.pool.id.clone(), Some(auto)),
+        };
     Ok(JobSpec {
         slurm: None,
         is_partial: false,
@@ -75,7 +80,8 @@ pub fn spec(job: &mut Members, id: JobId) -> Result<JobSpec, Error> {
 
 /// Parses the body of `PATCH /jobs/{id}`. Only the given properties change.
 pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
-    // Registry passwords may get placeholders too, because `keepAlive` is the only property of an auto pool that can change.
+    // Registry passwords may get placeholders too, because `keepAlive` is the only property of an
+    // auto pool that can change.
     let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJobUpdateOptions")?;
     let new_metadata = job.has("metadata");
     let items = metadata(&mut job)?;
@@ -99,8 +105,8 @@ pub fn patch(bytes: &[u8]) -> Result<JobPatch, Error> {
     })
 }
 
-/// Parses the body of `PUT /jobs/{id}`: replaces every updatable property. Newer clients send the whole job as they read it;
-/// properties that cannot be updated are ignored.
+/// Parses the body of `PUT /jobs/{id}`: replaces every updatable property. Newer clients send the
+/// whole job as they read it; properties that cannot be updated are ignored.
 pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
     let mut job = body(&unread::fill(bytes, MADE_POOL, true), "BatchJob")?;
     let pool = pool_info(&mut job)?.ok_or_else(|| Error::missing("poolInfo"))?;
@@ -116,7 +122,9 @@ pub fn put(bytes: &[u8]) -> Result<JobPatch, Error> {
         allow_task_preemption: Some(job.boolean("allowTaskPreemption").unwrap_or(false)),
         constraints: Some(constraints(&mut job)?.unwrap_or_default()),
         pool,
-        on_all_tasks_complete: Some(on_all_tasks_complete(&mut job).unwrap_or(AllTasksAction::NoAction)),
+        on_all_tasks_complete: Some(
+            on_all_tasks_complete(&mut job).unwrap_or(AllTasksAction::NoAction),
+        ),
         metadata: Some(metadata(&mut job)?),
         others: None,
         auto_pool,
@@ -170,8 +178,9 @@ fn auto_pool(mut auto: Members) -> Result<AutoPool, Error> {
     }
     // The pool's id begins with the prefix, so the prefix must be valid in an id.
     let id = PoolId::new(&format!("{prefix}_"));
-    let id =
-        id.map_err(|error| Error::property(&auto.path("autoPoolIdPrefix"), &prefix, error.to_string()))?;
+    let id = id.map_err(|error| {
+        Error::property(&auto.path("autoPoolIdPrefix"), &prefix, error.to_string())
+    })?;
     let lifetime = match auto.text("poolLifetimeOption").as_deref() {
         Some("job") => PoolLifetime::Job,
         Some("jobschedule") => PoolLifetime::JobSchedule,
@@ -200,7 +209,9 @@ fn priority(job: &mut Members) -> Result<Option<i16>, Error> {
 }
 
 fn max_parallel_tasks(job: &mut Members) -> Result<Option<i32>, Error> {
-    job.integer("maxParallelTasks").map(|number| checks::max_parallel_tasks(&job.path, number)).transpose()
+    job.integer("maxParallelTasks")
+        .map(|number| checks::max_parallel_tasks(&job.path, number))
+        .transpose()
 }
 
 fn constraints(job: &mut Members) -> Result<Option<JobConstraints>, Error> {

@@ -10,7 +10,8 @@ use lote_shared::protocol::files::{Login, LoginTerms};
 /// How long a login stays valid if the request sets no expiry time.
 const LOGIN_MS: u64 = 24 * 3_600_000;
 
-/// Reads the option that decides what happens to a node's tasks. The schema has already validated the value.
+/// Reads the option that decides what happens to a node's tasks. The schema has already validated
+/// the value.
 pub fn option(members: &mut Members, name: &str) -> DeallocationOption {
     match members.text(name).as_deref() {
         Some("terminate") => DeallocationOption::Terminate,

@@ -6,9 +6,9 @@ use super::{Members, checks};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::identity;
 use lote_shared::model::{
-    ApplicationId, AutoUserScope, ContainerDestination, ElevationLevel, EnvironmentSetting, InvalidName,
-    MetadataItem, OutputFile, PackageReference, PackageVersion, ResourceFile, ResourceSource, Span,
-    UploadCondition, UserIdentity,
+    ApplicationId, AutoUserScope, ContainerDestination, ElevationLevel, EnvironmentSetting,
+    InvalidName, MetadataItem, OutputFile, PackageReference, PackageVersion, ResourceFile,
+    ResourceSource, Span, UploadCondition, UserIdentity,
 };
 use lote_shared::spec::StartTask;
 
@@ -64,9 +64,12 @@ pub fn environment(members: &mut Members, member: &str) -> Result<Vec<Environmen
     Ok(settings)
 }
 
-/// Parses `userIdentity`, which must have exactly one of `username` and `autoUser`. Returns the default identity if it is absent.
+/// Parses `userIdentity`, which must have exactly one of `username` and `autoUser`. Returns the
+/// default identity if it is absent.
 pub fn user_identity(members: &mut Members) -> Result<UserIdentity, Error> {
-    let Some(mut identity) = members.object("userIdentity") else { return Ok(UserIdentity::default()) };
+    let Some(mut identity) = members.object("userIdentity") else {
+        return Ok(UserIdentity::default());
+    };
     if identity.has("username") == identity.has("autoUser") {
         let reason = "exactly one of username and autoUser must be given";
         return Err(Error::property(&members.path("userIdentity"), "", reason));
@@ -74,7 +77,8 @@ pub fn user_identity(members: &mut Members) -> Result<UserIdentity, Error> {
     if identity.has("username") {
         return identity.required_text("username").map(UserIdentity::UserName);
     }
-    let mut auto = identity.object("autoUser").ok_or_else(|| Error::missing(&identity.path("autoUser")))?;
+    let mut auto =
+        identity.object("autoUser").ok_or_else(|| Error::missing(&identity.path("autoUser")))?;
     let scope = match auto.text("scope").as_deref() {
         Some("task") => AutoUserScope::Task,
         _ => AutoUserScope::Pool,
@@ -100,7 +104,9 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
     let whole = |reason: &str| Error::property(&file.path, "", reason);
     let source = match (url, container_url, container) {
         (Some(_), None, None) if path.is_empty() => return Err(whole("httpUrl needs a filePath")),
-        (Some(_), None, None) if prefix.is_some() => return Err(whole("blobPrefix cannot go with httpUrl")),
+        (Some(_), None, None) if prefix.is_some() => {
+            return Err(whole("blobPrefix cannot go with httpUrl"));
+        }
         (Some(url), None, None) if !url.is_empty() => ResourceSource::HttpUrl(url),
         (None, Some(url), None) if !url.is_empty() => {
             ResourceSource::ContainerUrl { url, prefix: prefix.unwrap_or_default() }
@@ -109,8 +115,8 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
             ResourceSource::AutoStorage { container, prefix: prefix.unwrap_or_default() }
         }
         _ => {
-            let reason =
-                "exactly one of httpUrl, storageContainerUrl and autoStorageContainerName must be given";
+            let reason = "exactly one of httpUrl, storageContainerUrl and \
+                          autoStorageContainerName must be given";
             return Err(whole(reason));
         }
     };
@@ -126,20 +132,22 @@ pub fn resource_file(mut file: Members) -> Result<ResourceFile, Error> {
 
 /// Parses `applicationPackageReferences`.
 pub fn packages(members: &mut Members) -> Result<Vec<PackageReference>, Error> {
-    let references = members.objects("applicationPackageReferences").into_iter().map(|mut reference| {
-        let application = name(&mut reference, "applicationId", |text| ApplicationId::new(last_of(text)))?;
-        let version = if reference.has("version") {
-            Some(name(&mut reference, "version", PackageVersion::new)?)
-        } else {
-            None
-        };
-        Ok(PackageReference { application, version })
-    });
+    let references =
+        members.objects("applicationPackageReferences").into_iter().map(|mut reference| {
+            let application =
+                name(&mut reference, "applicationId", |text| ApplicationId::new(last_of(text)))?;
+            let version = if reference.has("version") {
+                Some(name(&mut reference, "version", PackageVersion::new)?)
+            } else {
+                None
+            };
+            Ok(PackageReference { application, version })
+        });
     references.collect()
 }
 
-/// Returns the last segment of a full resource id, or else `id` unchanged. The clients' documentation names a pool's packages by
-/// full ids that start with `/subscriptions/`.
+/// Returns the last segment of a full resource id, or else `id` unchanged. The clients'
+/// documentation names a pool's packages by full ids that start with `/subscriptions/`.
 fn last_of(id: &str) -> &str {
     let is_full = id.get(..15).is_some_and(|start| start.eq_ignore_ascii_case("/subscriptions/"));
     id.rsplit('/').next().filter(|_| is_full).unwrap_or(id)
@@ -149,7 +157,9 @@ fn file_mode(file: &mut Members) -> Result<u32, Error> {
     let Some(text) = file.text("fileMode") else { return Ok(ResourceFile::DEFAULT_MODE) };
     let digits = text.trim_start_matches("0o");
     let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777);
-    mode.ok_or_else(|| Error::property(&file.path("fileMode"), &text, "it is not an octal file mode"))
+    mode.ok_or_else(|| {
+        Error::property(&file.path("fileMode"), &text, "it is not an octal file mode")
+    })
 }
 
 /// Whether a relative path stays inside its base directory, with either `/` or `\` as separator.
@@ -164,7 +174,8 @@ pub fn output_files(members: &mut Members) -> Result<Vec<OutputFile>, Error> {
 
 fn output_file(mut file: Members) -> Result<OutputFile, Error> {
     let pattern = file.required_text("filePattern")?;
-    let condition = file.object("uploadOptions").and_then(|mut options| options.text("uploadCondition"));
+    let condition =
+        file.object("uploadOptions").and_then(|mut options| options.text("uploadCondition"));
     let condition = match condition.as_deref() {
         Some("tasksuccess") => UploadCondition::TaskSuccess,
         Some("taskfailure") => UploadCondition::TaskFailure,
@@ -184,12 +195,18 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
         let lower = name.to_ascii_lowercase();
         let is_metadata = lower.strip_prefix(METADATA_HEADERS).is_some_and(|name| !name.is_empty());
         if !is_metadata && !UPLOAD_HEADERS.contains(&lower.as_str()) {
-            let reason =
-                format!("an upload may only set {} and {METADATA_HEADERS}…", UPLOAD_HEADERS.join(", "));
+            let reason = format!(
+                "an upload may only set {} and {METADATA_HEADERS}…",
+                UPLOAD_HEADERS.join(", ")
+            );
             return Err(Error::property(&header.path("name"), &name, reason));
         }
         if value.chars().any(char::is_control) {
-            return Err(Error::property(&header.path("value"), &value, "it contains a control character"));
+            return Err(Error::property(
+                &header.path("value"),
+                &value,
+                "it contains a control character",
+            ));
         }
         headers.push((name, value));
     }
@@ -200,7 +217,8 @@ fn output_file(mut file: Members) -> Result<OutputFile, Error> {
 pub fn start_task(members: &mut Members) -> Result<Option<StartTask>, Error> {
     let size = members.peek("startTask").map_or(0, |value| value.to_string().chars().count());
     if size > START_TASK_CHARACTERS_MAX {
-        let reason = format!("it has {size} characters; at most {START_TASK_CHARACTERS_MAX} are allowed");
+        let reason =
+            format!("it has {size} characters; at most {START_TASK_CHARACTERS_MAX} are allowed");
         return Err(Error::property("startTask", "", reason));
     }
     let Some(mut task) = members.object("startTask") else { return Ok(None) };
@@ -220,7 +238,10 @@ pub fn start_task(members: &mut Members) -> Result<Option<StartTask>, Error> {
 
 /// Parses `maxTaskRetryCount`, which must be −1 or more.
 pub fn retry_count(members: &mut Members) -> Result<Option<i32>, Error> {
-    members.integer("maxTaskRetryCount").map(|count| checks::retry_count(&members.path, count)).transpose()
+    members
+        .integer("maxTaskRetryCount")
+        .map(|count| checks::retry_count(&members.path, count))
+        .transpose()
 }
 
 /// Parses `maxWallClockTime`, which must be positive; unlimited if absent.

@@ -10,7 +10,8 @@ use lote_shared::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Maximum number of dedicated nodes, and of low-priority nodes, in one pool (`pools-and-nodes.md` §2.2).
+/// Maximum number of dedicated nodes, and of low-priority nodes, in one pool
+/// (`pools-and-nodes.md` §2.2).
 pub const NODES_MAX: i64 = 10_000;
 pub const SLOTS_MAX: i64 = machines::SLOTS_MAX as i64;
 const RESIZE_TIMEOUT_LEAST: Span = Span::from_secs(5 * 60);
@@ -20,8 +21,8 @@ const USER_NAME_MAX: usize = 20;
 const NAT_POOLS_MAX: usize = 5;
 const MOUNTS_MAX: usize = 10;
 
-/// Pool properties stored as raw JSON ([`Others`](lote_shared::model::Others)) and returned by GET, even if Lote does not use them
-/// (`batch-wire.md` §13).
+/// Pool properties stored as raw JSON ([`Others`](lote_shared::model::Others)) and returned by GET,
+/// even if Lote does not use them (`batch-wire.md` §13).
 const OTHERS: [&str; 12] = [
     "certificateReferences",
     "virtualMachineConfiguration",
@@ -48,8 +49,8 @@ pub fn add(bytes: &[u8]) -> Result<PoolSpec, Error> {
     if spec.vm_size.eq_ignore_ascii_case(WHOLE_MACHINE) {
         let is_sized = spec.target_dedicated > 0 || spec.target_low_priority > 0;
         if is_sized || spec.auto_scale.is_some() {
-            let reason =
-                "such a pool has one node on each machine, so it takes no number of nodes and no formula";
+            let reason = "such a pool has one node on each machine, so it takes no number of \
+                          nodes and no formula";
             return Err(Error::property("vmSize", &spec.vm_size, reason));
         }
         spec.task_slots_per_node = machines::SLOTS_MAX;
@@ -64,7 +65,8 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
     certificate::normalise_references(pool)?;
     let vm_size = pool.required_text("vmSize")?;
     let auto_scale = autoscale::settings(pool)?;
-    // If neither target node count is given, the pool has no nodes. Azure's reference requires one of the two.
+    // If neither target node count is given, the pool has no nodes. Azure's reference requires one
+    // of the two.
     let (dedicated, low_priority) = targets(pool)?;
     let image_servable =
         match (pool.has("virtualMachineConfiguration"), pool.has("cloudServiceConfiguration")) {
@@ -73,8 +75,8 @@ pub fn spec(pool: &mut Members, id: PoolId) -> Result<PoolSpec, Error> {
             (false, true) => false,
             (false, false) => return Err(Error::missing("virtualMachineConfiguration")),
             (true, true) => {
-                let reason =
-                    "only one of virtualMachineConfiguration and cloudServiceConfiguration can be given";
+                let reason = "only one of virtualMachineConfiguration and \
+                              cloudServiceConfiguration can be given";
                 return Err(Error::property("virtualMachineConfiguration", "", reason));
             }
         };
@@ -138,8 +140,8 @@ pub fn patch(bytes: &[u8]) -> Result<PoolPatch, Error> {
     })
 }
 
-/// Parses the body of `POST /pools/{id}/updateproperties`, which replaces the packages, metadata and start task. An absent start
-/// task is removed.
+/// Parses the body of `POST /pools/{id}/updateproperties`, which replaces the packages, metadata
+/// and start task. An absent start task is removed.
 pub fn update_properties(bytes: &[u8]) -> Result<PoolPatch, Error> {
     let mut pool = body(bytes, "BatchPoolReplaceOptions")?;
     certificate::normalise_references(&mut pool)?;
@@ -229,7 +231,8 @@ fn scheduling_policy(members: &mut Members) -> (Option<FillType>, Option<JobOrde
     (Some(fill_type), Some(job_order))
 }
 
-/// Parses the registries from which nodes may pull images. The JSON property is kept, so that GET can return it without passwords.
+/// Parses the registries from which nodes may pull images. The JSON property is kept, so that GET
+/// can return it without passwords.
 fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
     const MACHINE: &str = "virtualMachineConfiguration";
     const CONTAINERS: &str = "containerConfiguration";
@@ -244,7 +247,8 @@ fn registries(pool: &mut Members) -> Result<Vec<Registry>, Error> {
     registries.unwrap_or_default().into_iter().map(registry).collect()
 }
 
-/// Whether a Linux host can stand in for the VM image. Refuses images that exist only in a cloud account.
+/// Whether a Linux host can stand in for the VM image. Refuses images that exist only in a cloud
+/// account.
 fn check_image(pool: &mut Members) -> Result<bool, Error> {
     const NAME: &str = "virtualMachineConfiguration";
     let mut machine = pool.object(NAME).ok_or_else(|| Error::missing(NAME))?;
@@ -252,11 +256,17 @@ fn check_image(pool: &mut Members) -> Result<bool, Error> {
         placement.set_default("policy", "regional".into());
         machine.put_back("nodePlacementConfiguration", placement);
     }
-    let sku = machine.peek("nodeAgentSKUId").and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
-    let mut image = machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
+    let sku = machine
+        .peek("nodeAgentSKUId")
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let mut image =
+        machine.object("imageReference").ok_or_else(|| Error::missing("imageReference"))?;
     for member in ["virtualMachineImageId", "sharedGalleryImageId", "communityGalleryImageId"] {
         if let Some(id) = image.text(member) {
-            let reason = "images of a cloud account are not available here; name publisher, offer and sku";
+            let reason =
+                "images of a cloud account are not available here; name publisher, offer and sku";
             return Err(Error::property(&image.path(member), &id, reason));
         }
     }
@@ -266,22 +276,25 @@ fn check_image(pool: &mut Members) -> Result<bool, Error> {
         }
     }
     image.set_default("version", "latest".into());
-    let names = ["publisher", "offer"]
-        .map(|member| image.peek(member).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase());
+    let names = ["publisher", "offer"].map(|member| {
+        image.peek(member).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase()
+    });
     let windows = sku.contains("windows") || names.iter().any(|name| name.contains("windows"));
     machine.put_back("imageReference", image);
     pool.put_back(NAME, machine);
     Ok(!windows)
 }
 
-/// Validates a few properties that Lote does not use, because clients expect invalid values to be refused.
+/// Validates a few properties that Lote does not use, because clients expect invalid values to be
+/// refused.
 fn check_others(pool: &Members) -> Result<(), Error> {
     let at = |path: &str| {
         let mut parts = path.split('.');
         let first = parts.next().and_then(|name| pool.peek(name));
         parts.fold(first, |value, name| value.and_then(|value| value.get(name)))
     };
-    let items = |path: &str| at(path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+    let items =
+        |path: &str| at(path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let at_most = |path: &str, most: usize| match items(path).len() {
         count if count > most => {
             Err(Error::property(path, &count.to_string(), format!("at most {most} are allowed")))
@@ -311,7 +324,9 @@ fn check_others(pool: &Members) -> Result<(), Error> {
         let linux = account.get("linuxUserConfiguration");
         let has = |member: &str| linux.is_some_and(|linux| linux.get(member).is_some());
         for member in ["uid", "gid"] {
-            if let Some(id) = linux.and_then(|linux| linux.get(member)).filter(|id| id.as_u64().is_none()) {
+            if let Some(id) =
+                linux.and_then(|linux| linux.get(member)).filter(|id| id.as_u64().is_none())
+            {
                 let path = format!("userAccounts.linuxUserConfiguration.{member}");
                 return Err(Error::property(&path, &id.to_string(), "it must not be negative"));
             }

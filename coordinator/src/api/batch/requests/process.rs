@@ -1,4 +1,5 @@
-//! Lote's extensions to Azure Batch for a task's process: output files, a warning signal before the time limit, and a terminal.
+//! Lote's extensions to Azure Batch for a task's process: output files, a warning signal before the
+//! time limit, and a terminal.
 
 use super::{Members, checks};
 use crate::api::batch::errors::Error;
@@ -8,7 +9,8 @@ use serde_json::{Map, Value, json};
 /// Maximum length of a path in bytes, as on Linux.
 const PATH_MAX: usize = 4_095;
 
-/// Validates `outputTo`, `warnBefore` and `terminal`, and returns them in the form in which they are stored and shown.
+/// Validates `outputTo`, `warnBefore` and `terminal`, and returns them in the form in which they
+/// are stored and shown.
 pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, Value>, Error> {
     let mut found = Map::new();
     if let Some(to) = task.object(OutputTo::MEMBER).map(output_to).transpose()? {
@@ -23,7 +25,8 @@ pub fn process(task: &mut Members, is_in_container: bool) -> Result<Map<String, 
     }
     if let Some(terminal) = task.object(Terminal::MEMBER).map(terminal).transpose()? {
         if is_in_container || found.contains_key(OutputTo::MEMBER) {
-            let reason = "a task in a container, or with files for its output, cannot have a terminal";
+            let reason =
+                "a task in a container, or with files for its output, cannot have a terminal";
             return Err(Error::property(&task.path(Terminal::MEMBER), "", reason));
         }
         found.insert(Terminal::MEMBER.to_owned(), json!(terminal));
@@ -96,10 +99,16 @@ mod tests {
             (json!({ "outputTo": { "stdout": "x.out" } }), "outputTo.stdout"),
             (json!({ "outputTo": { "stderr": "/x/" } }), "outputTo.stderr"),
             (json!({ "outputTo": { "stdout": "/x\0" } }), "NUL"),
-            (json!({ "outputTo": { "stdout": "/x" }, "containerSettings": container }), "container"),
+            (
+                json!({ "outputTo": { "stdout": "/x" }, "containerSettings": container }),
+                "container",
+            ),
             (json!({ "terminal": { "rows": 0, "columns": 80 } }), "terminal.rows"),
             (json!({ "terminal": { "rows": 1, "columns": 1, "term": "a b" } }), "terminal.term"),
-            (json!({ "terminal": { "rows": 1, "columns": 1 }, "containerSettings": container }), "container"),
+            (
+                json!({ "terminal": { "rows": 1, "columns": 1 }, "containerSettings": container }),
+                "container",
+            ),
             (json!({ "warnBefore": { "signal": "USR9", "seconds": 1 } }), "USR9"),
             (json!({ "warnBefore": { "signal": "USR1", "seconds": 65_536 } }), "65535"),
         ] {

@@ -27,15 +27,20 @@ pub fn add(bytes: &[u8]) -> Result<ScheduleSpec, Error> {
 
 /// Parses the body of `PATCH /jobschedules/{id}`. Each given property is replaced as a whole.
 pub fn patch(bytes: &[u8]) -> Result<SchedulePatch, Error> {
-    let mut schedule = body(&unread::fill(bytes, MADE_POOL, false), "BatchJobScheduleUpdateOptions")?;
+    let mut schedule =
+        body(&unread::fill(bytes, MADE_POOL, false), "BatchJobScheduleUpdateOptions")?;
     let new_metadata = schedule.has("metadata");
     let items = metadata(&mut schedule)?;
     let job = specification(&mut schedule)?;
-    Ok(SchedulePatch { recurrence: recurrence(&mut schedule)?, job, metadata: new_metadata.then_some(items) })
+    Ok(SchedulePatch {
+        recurrence: recurrence(&mut schedule)?,
+        job,
+        metadata: new_metadata.then_some(items),
+    })
 }
 
-/// Parses the body of `PUT /jobschedules/{id}`: replaces every updatable property. Newer clients send the whole schedule as they
-/// read it; properties that cannot be updated are ignored.
+/// Parses the body of `PUT /jobschedules/{id}`: replaces every updatable property. Newer clients
+/// send the whole schedule as they read it; properties that cannot be updated are ignored.
 pub fn put(bytes: &[u8]) -> Result<SchedulePatch, Error> {
     let mut schedule = body(&unread::fill(bytes, MADE_POOL, false), "BatchJobSchedule")?;
     let job = specification(&mut schedule)?.ok_or_else(|| Error::missing("jobSpecification"))?;

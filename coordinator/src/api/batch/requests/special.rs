@@ -1,4 +1,5 @@
-//! A job's special tasks: manager, preparation and release (`jobs-and-tasks.md` §9, `task-execution.md` §11, §12).
+//! A job's special tasks: manager, preparation and release (`jobs-and-tasks.md` §9,
+//! `task-execution.md` §11, §12).
 
 use super::container::container;
 use super::parts::{display_name, environment, name, output_files, resource_files, user_identity};
@@ -82,11 +83,19 @@ fn release(mut task: Members) -> Result<ReleaseTask, Error> {
     let max_wall_clock = task.span("maxWallClockTime").unwrap_or(RELEASE_MOST);
     if max_wall_clock <= Span::default() || max_wall_clock > RELEASE_MOST {
         let reason = format!("it must be longer than nothing, and {RELEASE_MOST} at most");
-        return Err(Error::property(&task.path("maxWallClockTime"), &max_wall_clock.to_string(), reason));
+        return Err(Error::property(
+            &task.path("maxWallClockTime"),
+            &max_wall_clock.to_string(),
+            reason,
+        ));
     }
     let retention = task.span("retentionTime").unwrap_or(TaskConstraints::DEFAULT_RETENTION);
     if retention < Span::default() {
-        return Err(Error::property(&task.path("retentionTime"), &retention.to_string(), "it is negative"));
+        return Err(Error::property(
+            &task.path("retentionTime"),
+            &retention.to_string(),
+            "it is negative",
+        ));
     }
     Ok(ReleaseTask { spec: contained_spec(&mut task, id)?, max_wall_clock, retention })
 }
@@ -103,7 +112,11 @@ fn contained_spec(task: &mut Members, id: TaskId) -> Result<TaskSpec, Error> {
 }
 
 /// Reads the properties that every task has.
-fn spec(task: &mut Members, id: TaskId, container: Option<Box<Container>>) -> Result<TaskSpec, Error> {
+fn spec(
+    task: &mut Members,
+    id: TaskId,
+    container: Option<Box<Container>>,
+) -> Result<TaskSpec, Error> {
     let display_name = display_name(task)?;
     let plain = TaskSpec::new(id, command_line(task, container.is_some())?);
     Ok(TaskSpec {

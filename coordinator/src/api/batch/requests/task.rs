@@ -2,15 +2,17 @@
 
 use super::container::{container, shown as shown_container};
 use super::parts::{
-    constraint, display_name, environment, name, output_files, packages, resource_file, resource_files,
-    retry_count, user_identity, wall_clock,
+    constraint, display_name, environment, name, output_files, packages, resource_file,
+    resource_files, retry_count, user_identity, wall_clock,
 };
 use super::process::process;
 use super::ties::ties;
 use super::{Members, body, checks, json};
 use crate::api::batch::errors::{Code, Error};
 use crate::state::command::TaskAdd;
-use lote_shared::model::{Container, Others, PackageReference, Span, TaskConstraints, TaskId, Terminal};
+use lote_shared::model::{
+    Container, Others, PackageReference, Span, TaskConstraints, TaskId, Terminal,
+};
 use lote_shared::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
 
@@ -32,8 +34,9 @@ pub struct Item {
     pub task: Result<TaskAdd, Error>,
 }
 
-/// Parses the body of `POST /jobs/{id}/addtaskcollection`. An invalid task fails alone; an unreadable body, an unknown property or
-/// too many tasks fail the whole request (`jobs-and-tasks.md` §5.5).
+/// Parses the body of `POST /jobs/{id}/addtaskcollection`. An invalid task fails alone; an
+/// unreadable body, an unknown property or too many tasks fail the whole request
+/// (`jobs-and-tasks.md` §5.5).
 pub fn collection(bytes: &[u8]) -> Result<Vec<Item>, Error> {
     let Value::Object(mut body) = json(bytes)? else {
         return Err(Error::new(Code::InvalidRequestBody).because("The body must be an object."));
@@ -57,7 +60,9 @@ fn item(value: Value) -> Result<Item, Error> {
     let id = value.get("id").and_then(Value::as_str).map(str::to_owned);
     let task = Members::of("BatchTaskCreateOptions", value).and_then(build);
     match (id, task) {
-        (Some(id), Err(error)) if !concerns_the_request(error.code) => Ok(Item { id, task: Err(error) }),
+        (Some(id), Err(error)) if !concerns_the_request(error.code) => {
+            Ok(Item { id, task: Err(error) })
+        }
         (Some(id), Ok(task)) => Ok(Item { id, task: Ok(task) }),
         (_, Err(error)) => Err(error),
         (None, Ok(_)) => Err(Error::missing("value.id")),
@@ -71,7 +76,8 @@ fn concerns_the_request(code: Code) -> bool {
 fn build(mut task: Members) -> Result<TaskAdd, Error> {
     let (multi_instance, as_sent) = multi_instance(&mut task)?.unzip();
     let CommandSetup { packages, has_token, container, mut shown } = setup(&mut task)?;
-    // A multi-instance task needs a command line: its container starts with the coordination command, not the image's own.
+    // A multi-instance task needs a command line: its container starts with the coordination
+    // command, not the image's own.
     let may_be_empty = multi_instance.is_none() && container.is_some();
     shown.extend(process(&mut task, container.is_some())?);
     let id = name(&mut task, "id", TaskId::new)?;
@@ -116,7 +122,9 @@ fn build(mut task: Members) -> Result<TaskAdd, Error> {
 /// Parses a task's multi-instance settings, if any. Also returns them as JSON for GET responses.
 fn multi_instance(task: &mut Members) -> Result<Option<(MultiInstance, Value)>, Error> {
     let shown = task.peek(MULTI_INSTANCE).cloned();
-    let (Some(mut settings), Some(mut shown)) = (task.object(MULTI_INSTANCE), shown) else { return Ok(None) };
+    let (Some(mut settings), Some(mut shown)) = (task.object(MULTI_INSTANCE), shown) else {
+        return Ok(None);
+    };
     let instances = settings.integer("numberOfInstances").unwrap_or(1);
     let instances = checks::instances(&settings.path, instances)?;
     let common_files = settings.objects("commonResourceFiles").into_iter().map(resource_file);
@@ -150,7 +158,10 @@ impl CommandSetup {
     ) -> CommandSetup {
         let mut shown = Map::new();
         if !packages.is_empty() {
-            shown.insert("applicationPackageReferences".into(), packages.iter().map(shown_package).collect());
+            shown.insert(
+                "applicationPackageReferences".into(),
+                packages.iter().map(shown_package).collect(),
+            );
         }
         if has_token {
             shown.insert(TOKEN.into(), serde_json::json!({ "access": ["job"] }));
@@ -162,11 +173,16 @@ impl CommandSetup {
     }
 }
 
-/// Reads `commandLine`. `may_be_empty` is for container tasks, because only an image has a default command.
+/// Reads `commandLine`. `may_be_empty` is for container tasks, because only an image has a default
+/// command.
 pub fn command_line(task: &mut Members, may_be_empty: bool) -> Result<String, Error> {
     const NAME: &str = "commandLine";
     let is_empty = task.peek(NAME).and_then(Value::as_str) == Some("");
-    if may_be_empty && is_empty { Ok(task.text(NAME).unwrap_or_default()) } else { task.required_text(NAME) }
+    if may_be_empty && is_empty {
+        Ok(task.text(NAME).unwrap_or_default())
+    } else {
+        task.required_text(NAME)
+    }
 }
 
 fn shown_package(reference: &PackageReference) -> Value {
@@ -178,7 +194,8 @@ fn shown_package(reference: &PackageReference) -> Value {
 }
 
 fn has_token(task: &mut Members) -> Result<bool, Error> {
-    let access = task.object(TOKEN).map(|mut settings| settings.texts("access")).unwrap_or_default();
+    let access =
+        task.object(TOKEN).map(|mut settings| settings.texts("access")).unwrap_or_default();
     match access.iter().find(|access| *access != "job") {
         None => Ok(!access.is_empty()),
         Some(other) => {
@@ -191,8 +208,9 @@ fn has_token(task: &mut Members) -> Result<bool, Error> {
 /// A task's maximum wall-clock time, retention time and maximum retry count.
 pub type Constraints = (Span, Span, Option<i32>);
 
-/// Parses the body of `PUT /jobs/{id}/tasks/{id}` and returns the constraints, with defaults for absent ones. Newer clients send
-/// back the whole task from a GET; properties that cannot be updated are ignored.
+/// Parses the body of `PUT /jobs/{id}/tasks/{id}` and returns the constraints, with defaults for
+/// absent ones. Newer clients send back the whole task from a GET; properties that cannot be
+/// updated are ignored.
 pub fn put(bytes: &[u8]) -> Result<Constraints, Error> {
     constraints(&mut body(bytes, "BatchTask")?)
 }

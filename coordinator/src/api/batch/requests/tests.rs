@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 /// Merges the members of `more` into `base`; `null` removes a member.
 fn with(base: Value, more: Value) -> Vec<u8> {
-    let (Value::Object(mut base), Value::Object(more)) = (base, more) else { panic!("objects expected") };
+    let (Value::Object(mut base), Value::Object(more)) = (base, more) else {
+        panic!("objects expected")
+    };
     for (name, value) in more {
         if value.is_null() {
             base.remove(&name);
@@ -103,7 +105,11 @@ fn pools_are_refused_by_code_and_member() {
             Code::InvalidPropertyValue,
             "virtualMachineConfiguration.dataDisks.lun",
         ),
-        (json!({"enableAutoScale": true}), Code::InvalidAutoScalingSettings, "targetDedicatedNodes"),
+        (
+            json!({"enableAutoScale": true}),
+            Code::InvalidAutoScalingSettings,
+            "targetDedicatedNodes",
+        ),
         (json!({"autoScaleFormula": "$x=1"}), Code::InvalidAutoScalingSettings, "autoScaleFormula"),
         (
             json!({"applicationPackageReferences": [{"applicationId": "a", "version": "../1"}]}),
@@ -115,16 +121,32 @@ fn pools_are_refused_by_code_and_member() {
             Code::InvalidPropertyValue,
             "thumbprint",
         ),
-        (json!({"metadata": [{"name": "", "value": "v"}]}), Code::EmptyMetadataKey, "metadata[0].name"),
-        (json!({"metadata": [{"name": "a\u{7}", "value": "v"}]}), Code::InvalidMetadata, "metadata[0].name"),
+        (
+            json!({"metadata": [{"name": "", "value": "v"}]}),
+            Code::EmptyMetadataKey,
+            "metadata[0].name",
+        ),
+        (
+            json!({"metadata": [{"name": "a\u{7}", "value": "v"}]}),
+            Code::InvalidMetadata,
+            "metadata[0].name",
+        ),
         (
             json!({"metadata": [{"name": "n", "value": "v".repeat(40_000)}]}),
             Code::MetadataTooLarge,
             "metadata[0].name",
         ),
         (json!({"displayName": "é".repeat(1025)}), Code::InvalidPropertyValue, "displayName"),
-        (json!({"startTask": {"commandLine": ""}}), Code::InvalidPropertyValue, "startTask.commandLine"),
-        (json!({"startTask": {"commandLine": "x".repeat(33_000)}}), Code::InvalidPropertyValue, "startTask"),
+        (
+            json!({"startTask": {"commandLine": ""}}),
+            Code::InvalidPropertyValue,
+            "startTask.commandLine",
+        ),
+        (
+            json!({"startTask": {"commandLine": "x".repeat(33_000)}}),
+            Code::InvalidPropertyValue,
+            "startTask",
+        ),
         (
             json!({"startTask": {"commandLine": "a", "userIdentity": {"username": "u", "autoUser": {}}}}),
             Code::InvalidPropertyValue,
@@ -147,7 +169,11 @@ fn pools_are_refused_by_code_and_member() {
         ),
     ];
     for (more, code, name) in table {
-        assert_eq!(fault(pool::add(&with(pool_body(), more.clone()))), (code, name.to_owned()), "{more}");
+        assert_eq!(
+            fault(pool::add(&with(pool_body(), more.clone()))),
+            (code, name.to_owned()),
+            "{more}"
+        );
     }
 }
 
@@ -181,8 +207,7 @@ fn windows_images_are_taken_and_marked() {
         "nodeAgentSKUId": "batch.node.windows amd64"
     }});
     assert!(!pool::add(&with(pool_body(), windows)).unwrap().image_servable);
-    let classic =
-        json!({"virtualMachineConfiguration": null, "cloudServiceConfiguration": {"osFamily": "6"}});
+    let classic = json!({"virtualMachineConfiguration": null, "cloudServiceConfiguration": {"osFamily": "6"}});
     assert!(!pool::add(&with(pool_body(), classic)).unwrap().image_servable);
     let older = json!({"maxTasksPerNode": "4"});
     assert_eq!(pool::add(&with(pool_body(), older)).unwrap().task_slots_per_node, 4);
@@ -199,9 +224,13 @@ fn pool_changes() {
     );
     let all = all.unwrap();
     assert_eq!((all.start_task, all.packages), (Some(None), Some(Vec::new())));
-    assert_eq!(fault(pool::update_properties(br#"{"metadata":[]}"#)).0, Code::MissingRequiredProperty);
+    assert_eq!(
+        fault(pool::update_properties(br#"{"metadata":[]}"#)).0,
+        Code::MissingRequiredProperty
+    );
     let resize =
-        pool::resize(br#"{"targetDedicatedNodes": 3, "nodeDeallocationOption": "TaskCompletion"}"#).unwrap();
+        pool::resize(br#"{"targetDedicatedNodes": 3, "nodeDeallocationOption": "TaskCompletion"}"#)
+            .unwrap();
     assert_eq!(resize.dedicated, Some(3));
     assert_eq!(resize.low_priority, None);
     assert_eq!(resize.option, DeallocationOption::TaskCompletion);
@@ -259,9 +288,21 @@ fn jobs_are_refused_by_code_and_member() {
             Code::InvalidConstraintValue,
             "constraints.maxWallClockTime",
         ),
-        (json!({"onAllTasksComplete": "explode"}), Code::InvalidPropertyValue, "onAllTasksComplete"),
-        (json!({"jobManagerTask": {"id": "m"}}), Code::MissingRequiredProperty, "jobManagerTask.commandLine"),
-        (json!({"jobManagerTask": {"commandLine": "x"}}), Code::MissingRequiredProperty, "jobManagerTask.id"),
+        (
+            json!({"onAllTasksComplete": "explode"}),
+            Code::InvalidPropertyValue,
+            "onAllTasksComplete",
+        ),
+        (
+            json!({"jobManagerTask": {"id": "m"}}),
+            Code::MissingRequiredProperty,
+            "jobManagerTask.commandLine",
+        ),
+        (
+            json!({"jobManagerTask": {"commandLine": "x"}}),
+            Code::MissingRequiredProperty,
+            "jobManagerTask.id",
+        ),
         (json!({"jobReleaseTask": task}), Code::InvalidPropertyValue, "jobReleaseTask"),
         (
             json!({"commonEnvironmentSettings": [{"name": "A=B", "value": ""}]}),
@@ -270,7 +311,11 @@ fn jobs_are_refused_by_code_and_member() {
         ),
     ];
     for (more, code, name) in table {
-        assert_eq!(fault(job::add(&with(job_body(), more.clone()))), (code, name.to_owned()), "{more}");
+        assert_eq!(
+            fault(job::add(&with(job_body(), more.clone()))),
+            (code, name.to_owned()),
+            "{more}"
+        );
     }
 }
 
@@ -337,7 +382,8 @@ fn tasks_with_files_and_constraints() {
     assert_eq!((add.max_wall_clock, add.retention), (Span::from_secs(3600), Span::default()));
     let spec = add.spec;
     assert_eq!(spec.environment[1], EnvironmentSetting { name: "B".into(), value: String::new() });
-    let identity = UserIdentity::AutoUser { scope: AutoUserScope::Task, elevation: ElevationLevel::Admin };
+    let identity =
+        UserIdentity::AutoUser { scope: AutoUserScope::Task, elevation: ElevationLevel::Admin };
     assert_eq!(spec.user_identity, identity);
     assert_eq!(spec.affinity_id, "TVM:tvm-1");
     assert_eq!(spec.resource_files[0].file_mode, 0o755);
@@ -404,12 +450,18 @@ fn tasks_are_refused_by_code_and_member() {
             "outputFiles[0].destination.container.containerUrl",
         ),
         (
-            output(json!({"containerUrl": "u", "uploadHeaders": [{"name": "x-evil", "value": ""}]})),
+            output(
+                json!({"containerUrl": "u", "uploadHeaders": [{"name": "x-evil", "value": ""}]}),
+            ),
             Code::InvalidPropertyValue,
             "outputFiles[0].destination.container.uploadHeaders[0].name",
         ),
         (json!({"userIdentity": {}}), Code::InvalidPropertyValue, "userIdentity"),
-        (json!({"dependsOn": {"taskIds": ["a", "b c"]}}), Code::InvalidPropertyValue, "dependsOn.taskIds"),
+        (
+            json!({"dependsOn": {"taskIds": ["a", "b c"]}}),
+            Code::InvalidPropertyValue,
+            "dependsOn.taskIds",
+        ),
         (
             json!({"dependsOn": {"taskIds": vec!["x".repeat(64); 1_001]}}),
             Code::TaskDependencyListTooLong,
@@ -467,7 +519,11 @@ fn tasks_are_refused_by_code_and_member() {
         ),
     ];
     for (more, code, name) in table {
-        assert_eq!(fault(task::add(&with(task_body(), more.clone()))), (code, name.to_owned()), "{more}");
+        assert_eq!(
+            fault(task::add(&with(task_body(), more.clone()))),
+            (code, name.to_owned()),
+            "{more}"
+        );
     }
 }
 
@@ -496,7 +552,8 @@ fn a_collection_fails_whole_or_by_item() {
         ]
     );
     assert_eq!(task::collection(&body(json!([]))), Ok(Vec::new()));
-    let many: Vec<Value> = (0..101).map(|n| json!({"id": n.to_string(), "commandLine": "x"})).collect();
+    let many: Vec<Value> =
+        (0..101).map(|n| json!({"id": n.to_string(), "commandLine": "x"})).collect();
     let refused = [
         (body(json!(many)), Code::InvalidPropertyValue),
         (body(json!([{"id": "a", "commandLine": "x", "what": 1}])), Code::UnsupportedProperty),

@@ -30,12 +30,14 @@ fn depends_on(task: &mut Members) -> Result<DependsOn, Error> {
             &path,
             "",
             format!(
-                "the ids together may have {ID_CHARACTERS_MAX} characters; ranges of integers are shorter"
+                "the ids together may have {ID_CHARACTERS_MAX} characters; ranges of integers are \
+                 shorter"
             ),
         ));
     }
-    let parse =
-        |text: &String| TaskId::new(text).map_err(|error| Error::property(&path, text, error.to_string()));
+    let parse = |text: &String| {
+        TaskId::new(text).map_err(|error| Error::property(&path, text, error.to_string()))
+    };
     let ids = ids.iter().map(parse).collect::<Result<_, _>>()?;
     let ranges = list.objects("taskIdRanges");
     if ranges.len() > RANGES_MAX {

@@ -1,4 +1,5 @@
-//! Read-only Batch routes for applications (`files-and-storage.md` §8.1). Changes go through `/lote/applications`.
+//! Read-only Batch routes for applications (`files-and-storage.md` §8.1). Changes go through
+//! `/lote/applications`.
 
 use super::{collect, element, page_answer};
 use crate::api::batch::call::Call;
@@ -16,7 +17,9 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
-    let record = call.read(|cluster| lookup::application(cluster, call.account, call.parameter(0))).await??;
+    let record = call
+        .read(|cluster| lookup::application(cluster, call.account, call.parameter(0)))
+        .await??;
     Ok(element(call, "applications/@Element", |object| write(object, &record)))
 }
 

@@ -29,7 +29,8 @@ pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 pub async fn disable(call: &Call<'_>) -> Result<Answer, Error> {
-    let action = Action::PoolAutoScale { pool: named(call)?, condition: Condition::default(), change: None };
+    let action =
+        Action::PoolAutoScale { pool: named(call)?, condition: Condition::default(), change: None };
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }
 
@@ -45,7 +46,8 @@ pub async fn evaluate(call: &Call<'_>) -> Result<Answer, Error> {
             let detail = "Only a pool that has enableAutoScale can try formulas.";
             return Err(Error::new(Code::OperationInvalidForCurrentState).because(detail));
         }
-        FormulaContext::of(cluster, record.key, call.now).ok_or_else(|| Error::new(Code::PoolNotFound))
+        FormulaContext::of(cluster, record.key, call.now)
+            .ok_or_else(|| Error::new(Code::PoolNotFound))
     });
     let situation = situation.await??;
     let now = situation.now;

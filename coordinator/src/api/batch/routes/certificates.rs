@@ -1,4 +1,5 @@
-//! Certificates of older API versions. They are stored, listed and referenced by pools, but never installed on nodes.
+//! Certificates of older API versions. They are stored, listed and referenced by pools, but never
+//! installed on nodes.
 
 use super::{collect, element, field, page_answer};
 use crate::api::batch::call::Call;
@@ -46,7 +47,8 @@ impl View {
             object.object("deleteCertificateError", |object| {
                 object.text("code", "PoolsReferencingCertificate");
                 object.text("message", "Pools name the certificate.");
-                let pools: Vec<_> = self.pools.iter().map(|id| ("PoolId".to_owned(), id.clone())).collect();
+                let pools: Vec<_> =
+                    self.pools.iter().map(|id| ("PoolId".to_owned(), id.clone())).collect();
                 object.list("values", &pools, name_value);
             });
         }
@@ -59,7 +61,8 @@ fn url(base: &str, thumbprint: &str) -> String {
 
 /// The thumbprint in the request's path.
 fn named(call: &Call<'_>) -> Result<String, Error> {
-    requests::thumbprint(call.parameter(0), call.parameter(1)).map_err(|_| Code::CertificateNotFound.into())
+    requests::thumbprint(call.parameter(0), call.parameter(1))
+        .map_err(|_| Code::CertificateNotFound.into())
 }
 
 async fn change(call: &Call<'_>, change: CertificateChange) -> Result<Answer, Error> {
@@ -70,7 +73,9 @@ async fn change(call: &Call<'_>, change: CertificateChange) -> Result<Answer, Er
 pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
     let (thumbprint, public_data) = requests::add(&call.body)?;
     let location = url(&call.base, &thumbprint);
-    Ok(change(call, CertificateChange::Add { thumbprint, public_data }).await?.header("location", location))
+    Ok(change(call, CertificateChange::Add { thumbprint, public_data })
+        .await?
+        .header("location", location))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
@@ -91,23 +96,35 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
         let passes = |view: &View| {
             let member = |path: &str| match path {
                 "state" => Value::Text(view.state()),
-                _ => Value::Time(view.certificate.deletion_failed.unwrap_or(view.certificate.added)),
+                _ => {
+                    Value::Time(view.certificate.deletion_failed.unwrap_or(view.certificate.added))
+                }
             };
             filter.as_ref().is_none_or(|filter| filter.matches(&member))
         };
         let rest = cluster
             .certificates(call.account)
             .filter(|one| after.is_none_or(|it| one.thumbprint.as_str() > it));
-        Ok(slice(rest, most, |_| true, |one| one.thumbprint.clone(), |one| Some(view(one)).filter(passes)))
+        Ok(slice(
+            rest,
+            most,
+            |_| true,
+            |one| one.thumbprint.clone(),
+            |one| Some(view(one)).filter(passes),
+        ))
     });
-    Ok(page_answer(call, "certificates", page.await?, |object, view| view.write(object, &call.base)))
+    Ok(page_answer(call, "certificates", page.await?, |object, view| {
+        view.write(object, &call.base)
+    }))
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     let thumbprint = named(call)?;
     let found = call.read(|cluster| {
-        let certificate =
-            cluster.certificates(call.account).find(|known| known.thumbprint == thumbprint)?.clone();
+        let certificate = cluster
+            .certificates(call.account)
+            .find(|known| known.thumbprint == thumbprint)?
+            .clone();
         let pools = cluster.pools_with_certificate(call.account, &thumbprint).collect();
         Some(View { certificate, pools })
     });
@@ -122,8 +139,9 @@ pub async fn check(call: &Call<'_>, pool: &Others) -> Result<(), Error> {
         return Ok(());
     }
     let missing = call.read(|cluster| {
-        let is_there =
-            |wanted: &String| cluster.certificates(call.account).any(|known| known.thumbprint == *wanted);
+        let is_there = |wanted: &String| {
+            cluster.certificates(call.account).any(|known| known.thumbprint == *wanted)
+        };
         named.into_iter().find(|wanted| !is_there(wanted))
     });
     match missing.await? {

@@ -1,4 +1,5 @@
-//! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some node; only the directory differs.
+//! Files of tasks and nodes (`files-and-storage.md` §7). Both are files below a directory of some
+//! node; only the directory differs.
 
 use super::{field, list_answer};
 use crate::api::batch::answers::file as answers;
@@ -17,7 +18,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const FIELDS: [Field; 1] = [field("name", Kind::Text, Operators::Prefix)];
 /// The characters that are percent-encoded in a file's URL.
-const PATH: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const PATH: AsciiSet =
+    NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 /// The characters that are percent-encoded in a header that carries a URL.
 const HEADER: AsciiSet = NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -37,17 +39,25 @@ pub struct FileLocation {
 
 /// Locates a task's files: the directory of its latest attempt.
 pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
-    let look = |cluster: &Cluster| lookup::task(cluster, call.account, call.parameter(0), call.parameter(1));
+    let look = |cluster: &Cluster| {
+        lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
     let task = call.read(look).await??;
     let is_completed = matches!(task.record.place, TaskPlace::Completed { .. });
-    // Fall back to the last assigned node: a task that was terminated right after starting may never have reported its start.
+    // Fall back to the last assigned node: a task that was terminated right after starting may
+    // never have reported its start.
     let last_node = task.record.last_node.filter(|_| is_completed);
-    let node =
-        task.place.as_ref().and_then(|place| place.key).or(last_node).ok_or(Code::TaskFilesUnavailable)?;
+    let node = task
+        .place
+        .as_ref()
+        .and_then(|place| place.key)
+        .or(last_node)
+        .ok_or(Code::TaskFilesUnavailable)?;
     let ended = task.record.ended.filter(|_| is_completed);
     let retention_ms = task.record.constraints.retention.as_limit_ms();
-    let over =
-        |ended: lote_shared::model::Timestamp| retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now);
+    let over = |ended: lote_shared::model::Timestamp| {
+        retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now)
+    };
     Ok(FileLocation {
         node,
         directory: task_directory(&task.job, &task.record.id),
@@ -60,7 +70,8 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
 /// Locates a node's files: its root directory.
 pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
     let look = |cluster: &Cluster| {
-        let (pool, node) = lookup::node_record(cluster, call.account, call.parameter(0), call.parameter(1))?;
+        let (pool, node) =
+            lookup::node_record(cluster, call.account, call.parameter(0), call.parameter(1))?;
         let url = super::super::answers::node::url(&call.base, pool.id.as_str(), &node.id);
         Ok::<_, Error>((node.key, format!("{url}/files")))
     };
@@ -69,11 +80,13 @@ pub async fn of_node(call: &Call<'_>) -> Result<FileLocation, Error> {
     Ok(FileLocation { node, directory: String::new(), url, retention_over: false, path })
 }
 
-/// Collapses repeated slashes, and refuses a path that leaves its directory. The result is empty for the directory itself. Backslashes are
-/// kept, because a file name may contain them.
+/// Collapses repeated slashes, and refuses a path that leaves its directory. The result is empty
+/// for the directory itself. Backslashes are kept, because a file name may contain them.
 fn path(given: &str) -> Result<String, Error> {
     if !stays_inside(given.trim_start_matches(['/', '\\'])) {
-        return Err(Error::new(Code::InvalidUri).because("The path of a file must not contain `..`."));
+        return Err(
+            Error::new(Code::InvalidUri).because("The path of a file must not contain `..`.")
+        );
     }
     let path = clean(given, &['/']);
     Ok(if path.chars().all(|c| c == '\\') { String::new() } else { path })
@@ -85,7 +98,8 @@ fn clean(path: &str, separators: &[char]) -> String {
 }
 
 impl FileLocation {
-    /// The requested file's path below the node's root. The base directory itself does not count as a file.
+    /// The requested file's path below the node's root. The base directory itself does not count as
+    /// a file.
     fn file(&self) -> Result<String, Error> {
         if self.path.is_empty() {
             return Err(Code::FileNotFound.into());
@@ -93,8 +107,8 @@ impl FileLocation {
         Ok(self.below(&self.path))
     }
 
-    /// Calls `ask` for the requested file. If no file has that exact name, treats backslashes as the directory separators of a Windows
-    /// client.
+    /// Calls `ask` for the requested file. If no file has that exact name, treats backslashes as
+    /// the directory separators of a Windows client.
     async fn ask<T>(&self, ask: impl AsyncFn(String) -> Result<T, FileError>) -> Result<T, Error> {
         let found = match ask(self.file()?).await {
             Err(FileError::NotFound) if self.path.contains('\\') => {
@@ -148,10 +162,14 @@ impl FileLocation {
         let encoded = utf8_percent_encode(&self.url_of(&self.path), &HEADER).to_string();
         answer
             .header("last-modified", properties.modified.to_http_date())
-            // Send the modification time: Linux does not report a creation time, but .NET clients fail without this header.
+            // Send the modification time: Linux does not report a creation time, but .NET clients
+            // fail without this header.
             .header("ocp-creation-time", properties.modified.to_http_date())
             .header("etag", format!("0x{:X}{:X}", properties.modified.0, properties.length))
-            .header("ocp-batch-file-isdirectory", if properties.directory { "True" } else { "False" })
+            .header(
+                "ocp-batch-file-isdirectory",
+                if properties.directory { "True" } else { "False" },
+            )
             .header("ocp-batch-file-mode", answers::mode_text(properties.mode))
             .header("ocp-batch-file-url", encoded)
             .header("content-type", answers::CONTENT_TYPE)
@@ -170,7 +188,9 @@ fn range(call: &Call) -> Result<Option<Range>, Error> {
     let Some(text) = call.headers.get("ocp-range").and_then(|value| value.to_str().ok()) else {
         return Ok(None);
     };
-    parse_range(text).map(Some).ok_or_else(|| Error::new(Code::InvalidRange).with("HeaderValue", text))
+    parse_range(text)
+        .map(Some)
+        .ok_or_else(|| Error::new(Code::InvalidRange).with("HeaderValue", text))
 }
 
 fn parse_range(text: &str) -> Option<Range> {
@@ -216,7 +236,8 @@ pub async fn get(call: &Call<'_>, place: &FileLocation) -> Result<Answer, Error>
             (properties.length.saturating_sub(count), None)
         }
     };
-    let content = place.ask(async |path| call.api.files.read(place.node, &path, start, end).await).await?;
+    let content =
+        place.ask(async |path| call.api.files.read(place.node, &path, start, end).await).await?;
     if content.properties.directory {
         return Err(Code::FileNotFound.into());
     }
@@ -295,7 +316,8 @@ mod tests {
 
     #[test]
     fn ranges() {
-        let check = |text: &str, expected: Option<Range>| assert_eq!(parse_range(text), expected, "{text}");
+        let check =
+            |text: &str, expected: Option<Range>| assert_eq!(parse_range(text), expected, "{text}");
         check("bytes=0-1023", Some(Range::From(0, Some(1024))));
         check("Bytes = 5-5", Some(Range::From(5, Some(6))));
         check("bytes=7-", Some(Range::From(7, None)));

@@ -1,6 +1,8 @@
 //! Jobs (`jobs-and-tasks.md` §2–§4).
 
-use super::{collect, created, element, expand_stats, field, page_answer, page_of, selected, written};
+use super::{
+    collect, created, element, expand_stats, field, page_answer, page_of, selected, written,
+};
 use crate::api::batch::access::{AccessProperties, check_job, take};
 use crate::api::batch::answers::{job as answers, special, stats};
 use crate::api::batch::call::Call;
@@ -43,7 +45,8 @@ const PREPARED_FIELDS: [Field; 12] = [
     field("jobReleaseTaskExecutionInfo/result", Kind::Text, Operators::Equality),
 ];
 
-/// The properties that a user may see of other users' jobs. The remaining properties can contain commands, variables and file names.
+/// The properties that a user may see of other users' jobs. The remaining properties can contain
+/// commands, variables and file names.
 const OUTLINE: [&str; 19] = [
     "id",
     "url",
@@ -90,14 +93,19 @@ pub(super) fn write(object: &mut Object, call: &Call, job: &JobView) {
         job.record.spec = spec.into();
         job
     });
-    let is_closed =
-        job.record.terminate_reason.is_some() && !call.may_read(&AccessProperties::of(&job.record.spec));
+    let is_closed = job.record.terminate_reason.is_some()
+        && !call.may_read(&AccessProperties::of(&job.record.spec));
     let closed = is_closed.then(|| {
         let mut job = job.clone();
         job.record.terminate_reason = job.record.public_reason();
         job
     });
-    answers::write(object, &call.base, call.version, closed.as_ref().or(released.as_ref()).unwrap_or(job));
+    answers::write(
+        object,
+        &call.base,
+        call.version,
+        closed.as_ref().or(released.as_ref()).unwrap_or(job),
+    );
     expand_stats(object, call, &format!("{}/jobs/{}", call.base, job.record.id), &job.stats);
 }
 
@@ -114,7 +122,8 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     call.query.expands_stats()?;
     let job = call.read(|cluster| lookup::job(cluster, call.account, call.parameter(0))).await??;
     call.check_read(job.record.version)?;
-    let answer = selected(call, "jobs/@Element", shown(call, &job), |object| write(object, call, &job));
+    let answer =
+        selected(call, "jobs/@Element", shown(call, &job), |object| write(object, call, &job));
     Ok(answer.version(job.record.version))
 }
 
@@ -189,7 +198,9 @@ pub async fn task_counts(call: &Call<'_>) -> Result<Answer, Error> {
         Ok::<_, Error>(cluster.task_counts(record))
     };
     let counts = call.read(look).await??;
-    Ok(element(call, "taskcounts/@Element", |object| answers::write_counts(object, call.version, &counts)))
+    Ok(element(call, "taskcounts/@Element", |object| {
+        answers::write_counts(object, call.version, &counts)
+    }))
 }
 
 /// Statistics of the account's existing jobs; deleted jobs no longer count.

@@ -11,7 +11,9 @@ use crate::state::Cluster;
 use lote_shared::protocol::files::{Error as FileError, Login};
 
 async fn node(call: &Call<'_>) -> Result<NodeView, Error> {
-    let look = |cluster: &Cluster| lookup::node(cluster, call.account, call.parameter(0), call.parameter(1));
+    let look = |cluster: &Cluster| {
+        lookup::node(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
     call.read(look).await?
 }
 
@@ -20,7 +22,8 @@ async fn open_node(call: &Call<'_>) -> Result<(NodeView, u16), Error> {
     let node = node(call).await?;
     let closed = || {
         Error::new(Code::OperationNotValidOnNode).because(
-            "Nobody may log in to nodes of its machine, whose worker was started without --node-users.",
+            "Nobody may log in to nodes of its machine, whose worker was started without \
+             --node-users.",
         )
     };
     let port = node.login_port.ok_or_else(closed)?;
@@ -76,8 +79,8 @@ pub async fn upload_logs(call: &Call<'_>) -> Result<Answer, Error> {
     let directory = format!("{}/{}/{}", node.pool, node.record.id, uuid::Uuid::new_v4());
     let logs = requests::upload_logs(&call.body, directory.clone(), call.now)?;
     if !node.sends_logs {
-        let remedy =
-            "The worker of the node's machine is of an older build, which sends no logs; upgrade it.";
+        let remedy = "The worker of the node's machine is of an older build, which sends no logs; \
+                      upgrade it.";
         return Err(Error::new(Code::OperationNotValidOnNode).because(remedy));
     }
     let files = call.api.files.upload_logs(node.record.key, logs).await.map_err(refuse)?;

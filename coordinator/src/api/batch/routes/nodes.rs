@@ -43,13 +43,15 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
-    let look = |cluster: &Cluster| lookup::node(cluster, call.account, call.parameter(0), call.parameter(1));
+    let look = |cluster: &Cluster| {
+        lookup::node(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
     let node = call.read(look).await??;
     Ok(element(call, "nodes/@Element", |object| write(object, call, &node)))
 }
 
-/// Writes a node. For a personal token, omits the pool's start task, which can contain keys, and the failures of tasks that the user may
-/// not read.
+/// Writes a node. For a personal token, omits the pool's start task, which can contain keys, and
+/// the failures of tasks that the user may not read.
 fn write(object: &mut Object, call: &Call, node: &NodeView) {
     if call.needs(Right::Operate).is_ok() {
         return answers::write(object, &call.base, node);
@@ -60,7 +62,9 @@ fn write(object: &mut Object, call: &Call, node: &NodeView) {
         info.failure = info.failure.take().map(FailureInfo::without_text);
     }
     for recent in &mut node.recent {
-        let look = |cluster: &Cluster| AccessProperties::of_job(cluster, call.account, recent.job.as_str());
+        let look = |cluster: &Cluster| {
+            AccessProperties::of_job(cluster, call.account, recent.job.as_str())
+        };
         if !call.may_read(&call.api.engine.read(look).unwrap_or_default()) {
             recent.record.failure =
                 recent.record.failure.take().map(|failure| Box::new(failure.without_text()));
@@ -89,7 +93,8 @@ pub async fn deallocate(call: &Call<'_>) -> Result<Answer, Error> {
     change(call, NodeChange::Deallocate(requests::deallocate(&call.body)?)).await
 }
 
-/// Reimages a node. Refused unless the operator allows it, as Azure refuses it for pools like Lote's (`pools-and-nodes.md` §8.2).
+/// Reimages a node. Refused unless the operator allows it, as Azure refuses it for pools like
+/// Lote's (`pools-and-nodes.md` §8.2).
 pub async fn reimage(call: &Call<'_>) -> Result<Answer, Error> {
     let option = requests::reimage(&call.body)?;
     let look = |cluster: &Cluster| {
@@ -97,8 +102,8 @@ pub async fn reimage(call: &Call<'_>) -> Result<Answer, Error> {
         Ok::<bool, Error>(cluster.is_reimage_allowed())
     };
     if !call.read(look).await?? {
-        let remedy = "Nodes of this pool cannot be reimaged by users; an operator can (`lote node reimage`), and can \
-                      allow it (`lote node allow-reimage yes`).";
+        let remedy = "Nodes of this pool cannot be reimaged by users; an operator can (`lote node \
+                      reimage`), and can allow it (`lote node allow-reimage yes`).";
         return Err(Error::new(Code::OperationNotValidOnNode).because(remedy));
     }
     change(call, NodeChange::Reimage(option)).await
@@ -112,16 +117,28 @@ pub async fn counts(call: &Call<'_>) -> Result<Answer, Error> {
     });
     Ok(page_answer(call, "poolnodecounts", page.await?, |object, (pool, counts)| {
         object.text("poolId", pool.as_str());
-        object.object("dedicated", |object| answers::write_counts(object, |state| counts.of(true, state)));
-        object.object("lowPriority", |object| answers::write_counts(object, |state| counts.of(false, state)));
+        object.object("dedicated", |object| {
+            answers::write_counts(object, |state| counts.of(true, state))
+        });
+        object.object("lowPriority", |object| {
+            answers::write_counts(object, |state| counts.of(false, state))
+        });
     }))
 }
 
-/// The VM extensions that the node's pool requests. They are Azure's programs for its own machines, so each is reported as not run.
+/// The VM extensions that the node's pool requests. They are Azure's programs for its own machines,
+/// so each is reported as not run.
 async fn asked(call: &Call<'_>) -> Result<Vec<Value>, Error> {
-    let look = |cluster: &Cluster| lookup::node(cluster, call.account, call.parameter(0), call.parameter(1));
-    let machine: Value =
-        call.read(look).await??.pool_spec.others.get("virtualMachineConfiguration").unwrap_or_default();
+    let look = |cluster: &Cluster| {
+        lookup::node(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
+    let machine: Value = call
+        .read(look)
+        .await??
+        .pool_spec
+        .others
+        .get("virtualMachineConfiguration")
+        .unwrap_or_default();
     let extensions = machine["extensions"].as_array().cloned().unwrap_or_default();
     if !extensions.is_empty() {
         // Require the `Operate` right, because extension settings can contain keys.
@@ -140,13 +157,17 @@ async fn asked(call: &Call<'_>) -> Result<Vec<Value>, Error> {
 
 pub async fn extensions(call: &Call<'_>) -> Result<Answer, Error> {
     let page = (asked(call).await?, None);
-    Ok(page_answer(call, "extensions", page, |object, extension| object.echo(&extension.to_string())))
+    Ok(page_answer(call, "extensions", page, |object, extension| {
+        object.echo(&extension.to_string())
+    }))
 }
 
 pub async fn extension(call: &Call<'_>) -> Result<Answer, Error> {
     let wanted = call.parameter(2);
     let is_it = |extension: &&Value| {
-        extension["vmExtension"]["name"].as_str().is_some_and(|name| name.eq_ignore_ascii_case(wanted))
+        extension["vmExtension"]["name"]
+            .as_str()
+            .is_some_and(|name| name.eq_ignore_ascii_case(wanted))
     };
     let all = asked(call).await?;
     let found = all.iter().find(is_it).ok_or(Code::ResourceNotFound)?;

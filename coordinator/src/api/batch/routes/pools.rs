@@ -31,7 +31,8 @@ const FIELDS: [Field; 10] = [
     field("enableInterNodeCommunication", Kind::Boolean, Operators::Equality),
 ];
 
-/// The pool properties shown to users who may not change pools. Start tasks and mounts are omitted: they can contain keys.
+/// The pool properties shown to users who may not change pools. Start tasks and mounts are omitted:
+/// they can contain keys.
 const OUTLINE: [&str; 29] = [
     "id",
     "displayName",
@@ -71,8 +72,8 @@ fn shown(call: &Call) -> Option<Select> {
     }
 }
 
-/// Writes a pool. Users with personal tokens see only Lote's own metadata and the image of the VM configuration, because the rest can
-/// contain keys.
+/// Writes a pool. Users with personal tokens see only Lote's own metadata and the image of the VM
+/// configuration, because the rest can contain keys.
 fn write(object: &mut Object, call: &Call, pool: &PoolView) {
     const MACHINE: &str = "virtualMachineConfiguration";
     let closed = call.needs(Right::Operate).is_err().then(|| {
@@ -111,12 +112,19 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
         lookup::pools(cluster, call.account, after, most, filter.as_ref())
     });
-    Ok(page_of(call, "pools", page.await?, |_| shown(call), |object, pool| write(object, call, pool)))
+    Ok(page_of(
+        call,
+        "pools",
+        page.await?,
+        |_| shown(call),
+        |object, pool| write(object, call, pool),
+    ))
 }
 
 pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     call.query.expands_stats()?;
-    let pool = call.read(|cluster| lookup::pool(cluster, call.account, call.parameter(0))).await??;
+    let pool =
+        call.read(|cluster| lookup::pool(cluster, call.account, call.parameter(0))).await??;
     call.check_read(pool.record.version)?;
     let answer = selected(call, "pools/@Element", shown(call), |object| write(object, call, &pool));
     Ok(answer.version(pool.record.version))
@@ -182,14 +190,16 @@ pub async fn stop_resize(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }
 
-/// A VM image that clients can name. Any Linux image is accepted; only the ones in `IMAGES` are listed to clients.
+/// A VM image that clients can name. Any Linux image is accepted; only the ones in `IMAGES` are
+/// listed to clients.
 #[derive(Debug, Clone, Copy)]
 struct Image {
     publisher: &'static str,
     offer: &'static str,
     sku: &'static str,
     agent: &'static str,
-    /// Whether the image has a container runtime on Azure. In Lote that depends on the host, not on the image.
+    /// Whether the image has a container runtime on Azure. In Lote that depends on the host, not on
+    /// the image.
     has_containers: bool,
 }
 
@@ -293,7 +303,8 @@ fn image_page<T>(
     let after = call.query.after()?.and_then(|text| text.parse().ok()).unwrap_or(0);
     let select = call.query.select();
     let shown = found.iter().skip(after).take(wanted);
-    let rows: Vec<Vec<u8>> = shown.map(|one| row(select.as_ref(), |object| write(object, one))).collect();
+    let rows: Vec<Vec<u8>> =
+        shown.map(|one| row(select.as_ref(), |object| write(object, one))).collect();
     let end = after + rows.len();
     let next = (end < found.len() && !rows.is_empty()).then(|| end.to_string());
     Ok(list_answer(call, list, &rows, next))

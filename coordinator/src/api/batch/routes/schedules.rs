@@ -40,7 +40,8 @@ pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(created(&outcome, resource))
 }
 
-/// The properties that a user may see of other users' schedules. The jobs of those schedules are listed separately.
+/// The properties that a user may see of other users' schedules. The jobs of those schedules are
+/// listed separately.
 const OUTLINE: [&str; 9] = [
     "id",
     "url",
@@ -93,7 +94,8 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     call.check_read(schedule.record.version)?;
     expand(call, &mut schedule).await?;
     let select = shown(call, &schedule);
-    let answer = selected(call, "jobschedules/@Element", select, |object| write(object, call, &schedule));
+    let answer =
+        selected(call, "jobschedules/@Element", select, |object| write(object, call, &schedule));
     Ok(answer.version(schedule.record.version))
 }
 
@@ -114,14 +116,16 @@ async fn change(call: &Call<'_>, change: ScheduleChange) -> Result<Answer, Error
 async fn change_whole(call: &Call<'_>, mut patch: SchedulePatch) -> Result<Answer, Error> {
     if let Some(job) = &mut patch.job {
         keep_owner(&call.who, &call.subject, job)?;
-        let stored =
-            call.read(|cluster| lookup::schedule(cluster, call.account, call.parameter(0))).await??;
+        let stored = call
+            .read(|cluster| lookup::schedule(cluster, call.account, call.parameter(0)))
+            .await??;
         keep_hidden_settings(&stored.record.spec.job, job)?;
     }
     change(call, ScheduleChange::Patch(Box::new(patch))).await
 }
 
-/// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client writes back the command that it has read.
+/// Keeps the settings of `lote schedule create` that Azure's JSON cannot express, if a client
+/// writes back the command that it has read.
 fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error> {
     let (Some(old), Some(new)) = (&stored.manager, &mut job.manager) else { return Ok(()) };
     let is_same_command = new.spec.command_line == old.spec.command_line;
@@ -144,7 +148,8 @@ fn keep_hidden_settings(stored: &JobSpec, job: &mut JobSpec) -> Result<(), Error
 
     // The person's voucher covered the stored job, and no other.
     if names_person && job != stored {
-        let why = "the jobs run as a person, who has to change them with `lote schedule create --replace`";
+        let why = "the jobs run as a person, who has to change them with `lote schedule create \
+                   --replace`";
         return Err(Error::property("jobSpecification", "", why));
     }
     Ok(())
@@ -181,7 +186,14 @@ pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
 pub async fn jobs(call: &Call<'_>) -> Result<Answer, Error> {
     let filter = call.query.filter(&super::jobs::FIELDS)?;
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
-        lookup::jobs_of_schedule(cluster, call.account, call.parameter(0), after, most, filter.as_ref())
+        lookup::jobs_of_schedule(
+            cluster,
+            call.account,
+            call.parameter(0),
+            after,
+            most,
+            filter.as_ref(),
+        )
     });
     let write = |object: &mut Object, job: &JobView| super::jobs::write(object, call, job);
     Ok(page_of(call, "jobs", page.await?, |job| super::jobs::shown(call, job), write))

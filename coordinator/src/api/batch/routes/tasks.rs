@@ -16,7 +16,9 @@ use crate::api::odata::{Field, Kind, Operators};
 use crate::auth::rights::{Right, may};
 use crate::state::command::{self, SIZE_MAX, TaskAdd};
 use crate::state::reply::Version;
-use crate::state::{Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, keys};
+use crate::state::{
+    Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, keys,
+};
 use lote_shared::model::{Attempt, TaskId, Usage};
 use lote_shared::protocol::codec;
 use lote_shared::spec::TaskSpec;
@@ -80,8 +82,8 @@ pub async fn add(call: &Call<'_>) -> Result<Answer, Error> {
 /// The id and the result of one task in an `addtaskcollection` request.
 type ItemResult = (String, Result<Version, Error>);
 
-/// Adds up to a hundred tasks. Invalid tasks get their error at once. The rest are proposed in order, in as few commands as
-/// possible, without waiting between commands.
+/// Adds up to a hundred tasks. Invalid tasks get their error at once. The rest are proposed in
+/// order, in as few commands as possible, without waiting between commands.
 pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     let job = named_job(call)?;
     let items = requests::collection(&call.body)?;
@@ -99,7 +101,8 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     if tasks.is_empty() {
         // Nothing to propose, but the job must still exist and accept tasks.
         let look = |cluster: &Cluster| {
-            lookup::job_record(cluster, call.account, call.parameter(0)).map(|job| job.takes_tasks())
+            lookup::job_record(cluster, call.account, call.parameter(0))
+                .map(|job| job.takes_tasks())
         };
         call.read(look).await???;
     }
@@ -125,9 +128,13 @@ pub async fn add_collection(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(list_answer(call, "taskaddresult", &rows, None))
 }
 
-/// Converts one command's outcome into a result for each of its tasks. "Too large" fails only these tasks, so that the request's other
-/// tasks are still added; any other error fails the whole request.
-fn each(outcome: Result<Outcome, Error>, count: usize) -> Result<Vec<Result<Version, Error>>, Error> {
+/// Converts one command's outcome into a result for each of its tasks. "Too large" fails only these
+/// tasks, so that the request's other tasks are still added; any other error fails the whole
+/// request.
+fn each(
+    outcome: Result<Outcome, Error>,
+    count: usize,
+) -> Result<Vec<Result<Version, Error>>, Error> {
     match outcome {
         Ok(Outcome::TasksAdded(results)) => {
             Ok(results.into_iter().map(|(_, result)| result.map_err(Error::from)).collect())
@@ -138,8 +145,8 @@ fn each(outcome: Result<Outcome, Error>, count: usize) -> Result<Vec<Result<Vers
     }
 }
 
-/// Splits tasks into batches that each fit into one command. Encoded tasks are at most a few times as large as the request's JSON,
-/// so the tasks of a small body need not be measured.
+/// Splits tasks into batches that each fit into one command. Encoded tasks are at most a few times
+/// as large as the request's JSON, so the tasks of a small body need not be measured.
 fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>> {
     const PER_TASK: u64 = 128;
     const GROWTH_MAX: u64 = 5;
@@ -169,7 +176,9 @@ fn split<T>(tasks: Vec<(T, TaskAdd)>, body_bytes: u64) -> Vec<Vec<(T, TaskAdd)>>
 fn item_result(object: &mut Object, call: &Call, (id, result): &ItemResult) {
     let status = match result {
         Ok(_) => "success",
-        Err(error) if error.code.status() >= 500 && error.code != Code::NotImplemented => "servererror",
+        Err(error) if error.code.status() >= 500 && error.code != Code::NotImplemented => {
+            "servererror"
+        }
         Err(_) => "clienterror",
     };
     object.text("status", status);
@@ -201,7 +210,8 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     for mut task in tasks {
         read_usage(call, &mut task)?;
         let spec = if cold { read_cold(call, &task)? } else { None };
-        // Skip a task whose spec is not on disk: it was just deleted, or its creation is not acknowledged yet.
+        // Skip a task whose spec is not on disk: it was just deleted, or its creation is not
+        // acknowledged yet.
         if spec.is_some() || !cold {
             whole.push(TaskWithSpec { task, spec });
         }
@@ -217,7 +227,9 @@ fn read_usage(call: &Call, task: &mut TaskView) -> Result<(), Error> {
     }
     let attempts = task.record.attempt.0.min(PAST_ATTEMPTS_MAX);
     for attempt in (1..=attempts).map(Attempt) {
-        let Some(row) = call.api.engine.cold(&keys::usage(call.account, task.record.key, attempt))? else {
+        let Some(row) =
+            call.api.engine.cold(&keys::usage(call.account, task.record.key, attempt))?
+        else {
             continue;
         };
         match codec::decode::<Usage>(ROW_VERSION, &row, codec::LIMIT_DEFAULT) {
@@ -235,7 +247,9 @@ fn read_cold(call: &Call, task: &TaskView) -> Result<Option<TaskSpec>, Error> {
 }
 
 async fn read_task(call: &Call<'_>) -> Result<TaskView, Error> {
-    let look = |cluster: &Cluster| lookup::task(cluster, call.account, call.parameter(0), call.parameter(1));
+    let look = |cluster: &Cluster| {
+        lookup::task(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
     call.read(look).await?
 }
 
@@ -256,14 +270,18 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
     Ok(answer.version(version))
 }
 
-/// Lists a task's subtasks, without subtask 0 (on the primary node). The list is empty for a single-node task.
+/// Lists a task's subtasks, without subtask 0 (on the primary node). The list is empty for a
+/// single-node task.
 pub async fn subtasks(call: &Call<'_>) -> Result<Answer, Error> {
-    let look =
-        |cluster: &Cluster| lookup::subtasks(cluster, call.account, call.parameter(0), call.parameter(1));
+    let look = |cluster: &Cluster| {
+        lookup::subtasks(cluster, call.account, call.parameter(0), call.parameter(1))
+    };
     let (task, subtasks) = call.read(look).await??;
     let select = call.query.select();
     let write = |subtask| {
-        super::row(select.as_ref(), |object| answers::write_subtask(object, &call.base, &task, subtask))
+        super::row(select.as_ref(), |object| {
+            answers::write_subtask(object, &call.base, &task, subtask)
+        })
     };
     let rows: Vec<Vec<u8>> = subtasks.iter().map(write).collect();
     Ok(list_answer(call, "subtasks", &rows, None))
@@ -283,7 +301,8 @@ pub async fn put(call: &Call<'_>) -> Result<Answer, Error> {
             return Err(only_for_operators(&task, &why));
         }
     }
-    let action = Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };
+    let action =
+        Action::TaskPut { job, task, condition, max_wall_clock, retention, max_retry_count };
     Ok(written(&call.propose(action).await?, call.address.clone()))
 }
 
@@ -346,7 +365,8 @@ mod tests {
             assert_eq!(order, (0..sizes.len()).collect::<Vec<_>>());
             for part in parts {
                 let tasks: Vec<TaskAdd> = part.into_iter().map(|(_, task)| task).collect();
-                let fits = codec::encode(1, &tasks).unwrap().len() as u64 + COMMAND_OVERHEAD <= SIZE_MAX;
+                let fits =
+                    codec::encode(1, &tasks).unwrap().len() as u64 + COMMAND_OVERHEAD <= SIZE_MAX;
                 assert!(fits || tasks.len() == 1);
             }
         };

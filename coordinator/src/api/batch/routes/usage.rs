@@ -1,4 +1,5 @@
-//! Reports the CPU core time of pools. Only nodes that still exist count, from the time of their allocation.
+//! Reports the CPU core time of pools. Only nodes that still exist count, from the time of their
+//! allocation.
 
 use super::{collect, element, field, page_answer};
 use crate::api::batch::call::Call;
@@ -12,11 +13,13 @@ use crate::state::{Cluster, NodeRecord, PoolRecord};
 use lote_shared::model::{PoolId, Span, Timestamp};
 
 const FIELDS: [Field; 1] = [field("poolId", Kind::Text, Operators::OrderedAndPrefix)];
-/// Length of a usage interval in milliseconds. As on Azure, a request without times gets the last complete interval.
+/// Length of a usage interval in milliseconds. As on Azure, a request without times gets the last
+/// complete interval.
 const INTERVAL_MS: u64 = 30 * 60_000;
 const HOUR_MS: f64 = 3_600_000.0;
 
-/// The core-milliseconds of a pool's nodes between two times. `dedicated` selects one kind of node; `None` counts both.
+/// The core-milliseconds of a pool's nodes between two times. `dedicated` selects one kind of node;
+/// `None` counts both.
 fn core_ms(
     cluster: &Cluster,
     pool: &PoolRecord,
@@ -40,17 +43,23 @@ pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let filter = call.query.filter(&FIELDS)?;
     let time = |name: &str| {
         let read = |text| {
-            let refused = Error::query(Code::InvalidQueryParameterValue, name, text, "it is no time");
+            let refused =
+                Error::query(Code::InvalidQueryParameterValue, name, text, "it is no time");
             Timestamp::parse(text).ok_or(refused)
         };
         call.query.get(name).map(read).transpose()
     };
-    let until = time("endtime")?.unwrap_or(Timestamp(call.now.0 - call.now.0 % INTERVAL_MS)).min(call.now);
+    let until =
+        time("endtime")?.unwrap_or(Timestamp(call.now.0 - call.now.0 % INTERVAL_MS)).min(call.now);
     let from = time("starttime")?.unwrap_or(Timestamp(until.0.saturating_sub(INTERVAL_MS)));
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {
         let used = |pool: &PoolRecord| {
             let core_ms = core_ms(cluster, pool, (from, until), None);
-            let used = PoolCoreUsage { pool: pool.id.clone(), vm_size: pool.spec.vm_size.clone(), core_ms };
+            let used = PoolCoreUsage {
+                pool: pool.id.clone(),
+                vm_size: pool.spec.vm_size.clone(),
+                core_ms,
+            };
             (core_ms > 0).then_some(used)
         };
         lookup::of_pools(cluster, call.account, after, most, filter.as_ref(), used)
@@ -69,7 +78,9 @@ pub async fn lifetime(call: &Call<'_>) -> Result<Answer, Error> {
     let sum = |cluster: &Cluster| {
         let pools = cluster.pools(call.account, None);
         let began = pools.map(|pool| (pool.created, dedicated(cluster, pool, call.now)));
-        began.fold((call.now, 0), |(first, sum), (created, core_ms)| (first.min(created), sum + core_ms))
+        began.fold((call.now, 0), |(first, sum), (created, core_ms)| {
+            (first.min(created), sum + core_ms)
+        })
     };
     let (since, core_ms) = call.read(sum).await?;
     let url = format!("{}/lifetimepoolstats", call.base);

@@ -1,18 +1,26 @@
-//! Checks a response against the schema: all members are known and have the right type, enum values are exact, and the members that the
-//! newest clients need are present.
+//! Checks a response against the schema: all members are known and have the right type, enum values
+//! are exact, and the members that the newest clients need are present.
 
 use super::{Presence, Schema, Type};
 use lote_shared::model::{Span, Timestamp};
 use serde_json::Value;
 
-/// Lists the schema violations of `value` as a response of type `model`. `all` means that `$select` removed no property.
+/// Lists the schema violations of `value` as a response of type `model`. `all` means that `$select`
+/// removed no property.
 pub fn complaints(schema: &Schema, model: &str, value: &Value, all: bool) -> Vec<String> {
     let mut found = Vec::new();
     check_model(schema, model, value, model, all, &mut found);
     found
 }
 
-fn check_model(schema: &Schema, model: &str, value: &Value, path: &str, all: bool, found: &mut Vec<String>) {
+fn check_model(
+    schema: &Schema,
+    model: &str,
+    value: &Value,
+    path: &str,
+    all: bool,
+    found: &mut Vec<String>,
+) {
     let (Some(fields), Some(members)) = (schema.model(model), value.as_object()) else {
         found.push(format!("{path}: no object of the model {model}"));
         return;
@@ -44,7 +52,9 @@ fn check_value(schema: &Schema, kind: &Type, value: &Value, path: &str, found: &
         Type::Int64 => value.is_i64(),
         Type::Int64Text => text.is_some_and(|text| text.parse::<i64>().is_ok()),
         Type::Double => value.is_number(),
-        Type::Date => text.is_some_and(|text| text.ends_with('Z') && Timestamp::parse(text).is_some()),
+        Type::Date => {
+            text.is_some_and(|text| text.ends_with('Z') && Timestamp::parse(text).is_some())
+        }
         Type::Duration => text.is_some_and(|text| Span::parse(text).is_some()),
         Type::Map => value.is_object(),
         Type::Enum(name) => text.is_some_and(|text| schema.values(name).contains(&text)),

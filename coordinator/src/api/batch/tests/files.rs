@@ -30,7 +30,11 @@ pub fn with_files() -> (Server, String) {
         ("wd/d/x", "x"),
         ("wd/d/y", "yy"),
     ] {
-        server.files.0.write().insert((node, format!("{base}/{name}")), content.as_bytes().to_vec());
+        server
+            .files
+            .0
+            .write()
+            .insert((node, format!("{base}/{name}")), content.as_bytes().to_vec());
     }
     server.files.0.write().insert((node, "startup/stdout.txt".to_owned()), b"hi".to_vec());
     (server, id)
@@ -49,7 +53,8 @@ async fn files_are_streamed_and_described() {
     assert_eq!(file.header("ocp-batch-file-url"), url);
     let encoded = server.get("/jobs/j/tasks/ran/files/wd%2Fa%20b.txt").await.expect(200);
     assert_eq!(&encoded.body[..], b"ab");
-    let head = server.send("HEAD", "/jobs/j/tasks/ran/files/stdout.txt", b"", &[]).await.expect(200);
+    let head =
+        server.send("HEAD", "/jobs/j/tasks/ran/files/stdout.txt", b"", &[]).await.expect(200);
     assert_eq!(head.header("ocp-batch-file-mode"), "0o100644");
     let directory = server.send("HEAD", "/jobs/j/tasks/ran/files/wd", b"", &[]).await.expect(200);
     assert_eq!(directory.header("ocp-batch-file-isdirectory"), "True");
@@ -73,7 +78,8 @@ async fn ranges_answer_200() {
     for bad in ["bytes=10-", "bytes=5-4", "first"] {
         range(bad).await.refused(416, "InvalidRange");
     }
-    let node = server.get(&format!("/pools/p/nodes/{id}/files/startup%2Fstdout.txt")).await.expect(200);
+    let node =
+        server.get(&format!("/pools/p/nodes/{id}/files/startup%2Fstdout.txt")).await.expect(200);
     assert_eq!(&node.body[..], b"hi");
 }
 
@@ -83,7 +89,8 @@ async fn lists_are_narrowed_and_paged() {
     let names = async |query: &str| {
         let (items, pages) = server.walk(&format!("/jobs/j/tasks/ran/files{query}")).await;
         items.iter().for_each(|item| conforms("BatchNodeFile", item));
-        let names: Vec<String> = items.iter().map(|item| item["name"].as_str().unwrap().to_owned()).collect();
+        let names: Vec<String> =
+            items.iter().map(|item| item["name"].as_str().unwrap().to_owned()).collect();
         (names.join(" "), pages)
     };
     assert_eq!(names("").await, ("stderr.txt stdout.txt wd".to_owned(), 1));

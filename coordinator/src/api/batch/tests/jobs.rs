@@ -36,7 +36,10 @@ async fn a_job_is_read_back_as_the_model_says() {
         assert_eq!(&job[name], value, "{name}");
     }
     assert!(job.get("previousState").is_none());
-    server.post("/jobs", json!({"id": "job-1", "poolInfo": {"poolId": "p"}})).await.refused(409, "JobExists");
+    server
+        .post("/jobs", json!({"id": "job-1", "poolInfo": {"poolId": "p"}}))
+        .await
+        .refused(409, "JobExists");
 }
 
 /// Responses never contain passwords, so a job that a client reads and sends back has none.
@@ -70,7 +73,10 @@ async fn a_job_with_secrets_in_its_pool_is_put_back_as_it_was_read() {
 #[actix_rt::test]
 async fn a_job_is_patched_put_and_moved_through_its_states() {
     let server = Server::new();
-    server.post("/jobs", json!({"id": "j", "poolInfo": {"poolId": "p"}, "priority": 3})).await.expect(201);
+    server
+        .post("/jobs", json!({"id": "j", "poolInfo": {"poolId": "p"}, "priority": 3}))
+        .await
+        .expect(201);
     server.send("PATCH", "/jobs/j", br#"{"maxParallelTasks": 4}"#, &[]).await.expect(200);
     let job = server.get("/jobs/j").await.json();
     assert_eq!((&job["priority"], &job["maxParallelTasks"]), (&json!(3), &json!(4)));
@@ -105,8 +111,9 @@ async fn a_job_is_patched_put_and_moved_through_its_states() {
 async fn counts_of_tasks() {
     let server = Server::new();
     server.post("/jobs", json!({"id": "j", "poolInfo": {"poolId": "p"}})).await.expect(201);
-    let tasks: Vec<Value> =
-        (0..3).map(|n| json!({"id": n.to_string(), "commandLine": "x", "requiredSlots": 2})).collect();
+    let tasks: Vec<Value> = (0..3)
+        .map(|n| json!({"id": n.to_string(), "commandLine": "x", "requiredSlots": 2}))
+        .collect();
     server.post("/jobs/j/addtaskcollection", json!({"value": tasks})).await.expect(200);
     server.send("POST", "/jobs/j/tasks/1/terminate", b"", &[]).await.expect(204);
     let counts = server.get("/jobs/j/taskcounts").await.expect(200).json();
@@ -121,7 +128,10 @@ async fn counts_of_tasks() {
     );
     let old = "/jobs/j/taskcounts?api-version=2019-08-01.10.0";
     let old = server.send_signed("GET", old, b"", &[]).await.expect(200).json();
-    assert_eq!((&old["active"], &old["completed"], &old["taskCounts"]), (&json!(2), &json!(1), &Value::Null));
+    assert_eq!(
+        (&old["active"], &old["completed"], &old["taskCounts"]),
+        (&json!(2), &json!(1), &Value::Null)
+    );
     server.get("/jobs/none/taskcounts").await.refused(404, "JobNotFound");
 }
 
@@ -130,14 +140,21 @@ async fn job_lists_are_filtered_by_state_and_time() {
     let server = Server::new();
     for n in 0..5 {
         server
-            .post("/jobs", json!({"id": format!("j{n}"), "poolInfo": {"poolId": format!("p{}", n % 2)}}))
+            .post(
+                "/jobs",
+                json!({"id": format!("j{n}"), "poolInfo": {"poolId": format!("p{}", n % 2)}}),
+            )
             .await
             .expect(201);
     }
     server.post("/jobs/j2/terminate", json!({})).await.expect(202);
     let made = server.get("/jobs/j3").await.json()["creationTime"].as_str().unwrap().to_owned();
     let ids = |items: Vec<Value>| {
-        items.iter().map(|item| item["id"].as_str().unwrap().to_owned()).collect::<Vec<_>>().join(",")
+        items
+            .iter()
+            .map(|item| item["id"].as_str().unwrap().to_owned())
+            .collect::<Vec<_>>()
+            .join(",")
     };
     for (filter, expected) in [
         ("state eq 'active'".to_owned(), "j0,j1,j3,j4"),
@@ -170,7 +187,8 @@ async fn schedules_are_filtered_by_their_times() {
     ] {
         let target = format!("/jobschedules?$filter={}", filter.replace(' ', "%20"));
         let found = server.get(&target).await.expect(200).json();
-        let ids: Vec<&Value> = found["value"].as_array().unwrap().iter().map(|item| &item["id"]).collect();
+        let ids: Vec<&Value> =
+            found["value"].as_array().unwrap().iter().map(|item| &item["id"]).collect();
         assert_eq!(ids, [expected], "{filter}");
     }
 }
@@ -182,13 +200,15 @@ async fn a_schedule_is_deleted_by_force() {
     let node = world.nodes("p")[0];
     let server = Server::over(world);
     let task = json!({"commandLine": "x"});
-    let job = json!({"poolInfo": {"poolId": "p"}, "jobPreparationTask": task, "jobReleaseTask": task});
+    let job =
+        json!({"poolInfo": {"poolId": "p"}, "jobPreparationTask": task, "jobReleaseTask": task});
     server
         .post("/jobschedules", json!({"id": "s", "schedule": {}, "jobSpecification": job}))
         .await
         .expect(201);
     server.post("/jobs/s:job-1/tasks", json!({"id": "t", "commandLine": "x"})).await.expect(201);
-    // The node finishes job preparation, so a release task is due there. This test never runs the release task.
+    // The node finishes job preparation, so a release task is due there. This test never runs the
+    // release task.
     let tasks = server.engine.read(|cluster| cluster.all_tasks().map(|task| task.key).collect());
     server.engine.propose(ACCOUNT, Action::Assign { node, tasks }).await.unwrap().unwrap();
     let attempt = server.engine.read(|cluster| cluster.all_chores().next().unwrap().attempt_ref());
@@ -210,7 +230,10 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
             Vec::new(),
             owner.map(lote_shared::model::Owner::named).as_ref(),
         );
-        w.ok(Action::Blob(Box::new(BlobAction::ContainerCreate { name: name.to_owned(), metadata })));
+        w.ok(Action::Blob(Box::new(BlobAction::ContainerCreate {
+            name: name.to_owned(),
+            metadata,
+        })));
     }
     for (id, files, others) in [
         ("old", own, ""),
@@ -220,7 +243,8 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
         ("names-hers", hers, r#"{"owner":"bob"}"#),
     ] {
         let mut spec = job_spec(id, "p");
-        spec.metadata = vec![MetadataItem { name: FILES_METADATA.to_owned(), value: files.to_owned() }];
+        spec.metadata =
+            vec![MetadataItem { name: FILES_METADATA.to_owned(), value: files.to_owned() }];
         spec.others = others.into();
         w.job_with(spec);
         w.terminate(id).unwrap();
@@ -239,7 +263,8 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
         [false, false, true]
     );
     for (name, is_gone) in [(own, true), (common, false), ("thesis", false), (hers, false)] {
-        let create = BlobAction::ContainerCreate { name: name.to_owned(), metadata: Default::default() };
+        let create =
+            BlobAction::ContainerCreate { name: name.to_owned(), metadata: Default::default() };
         let again = server.engine.propose(ACCOUNT, Action::Blob(Box::new(create))).await.unwrap();
         assert_eq!(again.is_ok(), is_gone, "{name}");
     }

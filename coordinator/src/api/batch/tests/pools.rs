@@ -55,7 +55,10 @@ async fn a_pool_is_read_back_as_the_model_says() {
         .expect(200)
         .json();
     assert_eq!(old["maxTasksPerNode"], 1);
-    let old = server.send_signed("GET", "/pools/P-1?api-version=2020-09-01.12.0", b"", &[]).await.expect(200);
+    let old = server
+        .send_signed("GET", "/pools/P-1?api-version=2020-09-01.12.0", b"", &[])
+        .await
+        .expect(200);
     assert_eq!(old.json()["taskSlotsPerNode"], 1);
     server.post("/pools", pool_body("p-1")).await.refused(409, "PoolExists");
 }
@@ -63,7 +66,8 @@ async fn a_pool_is_read_back_as_the_model_says() {
 #[actix_rt::test]
 async fn what_only_a_cloud_can_do_is_read_back() {
     let server = Server::new();
-    let profile = json!({"vmSizes": [{"name": "a", "rank": 0}], "allocationStrategy": "prioritized"});
+    let profile =
+        json!({"vmSizes": [{"name": "a", "rank": 0}], "allocationStrategy": "prioritized"});
     let machine = json!({
         "placement": {"zonePlacementPolicy": "auto"},
         "hardwareProfile": {"vmSizeProperties": {"vCPUsPerCore": 1}},
@@ -93,7 +97,8 @@ async fn conditions_of_reads_and_writes() {
     let quoted = format!("\"{etag}\"");
     for tag in [etag.as_str(), &quoted, "*"] {
         server.send("GET", "/pools/p", b"", &[("if-match", tag)]).await.expect(200);
-        let unchanged = server.send("GET", "/pools/p", b"", &[("if-none-match", tag)]).await.expect(304);
+        let unchanged =
+            server.send("GET", "/pools/p", b"", &[("if-none-match", tag)]).await.expect(304);
         assert!(unchanged.body.is_empty());
         server.send("HEAD", "/pools/p", b"", &[("if-none-match", tag)]).await.expect(304);
     }
@@ -101,9 +106,14 @@ async fn conditions_of_reads_and_writes() {
     server.send("PATCH", "/pools/p", b"{}", &other).await.refused(412, "ConditionNotMet");
     server.send("DELETE", "/pools/p", b"", &other).await.refused(412, "ConditionNotMet");
     let two = [("if-match", "*"), ("if-none-match", "x")];
-    server.send("GET", "/pools/p", b"", &two).await.refused(400, "MultipleConditionHeadersNotSupported");
-    let changed =
-        server.send("PATCH", "/pools/p", br#"{"metadata":[]}"#, &[("if-match", &quoted)]).await.expect(200);
+    server
+        .send("GET", "/pools/p", b"", &two)
+        .await
+        .refused(400, "MultipleConditionHeadersNotSupported");
+    let changed = server
+        .send("PATCH", "/pools/p", br#"{"metadata":[]}"#, &[("if-match", &quoted)])
+        .await
+        .expect(200);
     assert_ne!(changed.header("etag"), etag);
     let pool = server.get("/pools/p").await.json();
     assert!(pool.get("metadata").is_none());
@@ -122,7 +132,10 @@ async fn a_pool_is_resized_replaced_and_deleted() {
     let metadata = "http://batch.test:1/$metadata#pools/@Element";
     let expected = json!({"odata.metadata": metadata, "id": "p", "allocationState": "resizing", "targetDedicatedNodes": 2});
     assert_eq!(pool, expected);
-    server.post("/pools/p/resize", json!({"targetDedicatedNodes": 3})).await.refused(409, "PoolBeingResized");
+    server
+        .post("/pools/p/resize", json!({"targetDedicatedNodes": 3}))
+        .await
+        .refused(409, "PoolBeingResized");
     server.send("POST", "/pools/p/stopresize", b"", &[]).await.expect(202);
     server.send("HEAD", "/pools/p", b"", &[]).await.expect(200);
     let gone = server.send("DELETE", "/pools/p", b"", &[]).await.expect(202);
@@ -137,17 +150,21 @@ async fn pool_lists_are_filtered_and_paged() {
         server.post("/pools", pool_body(&format!("pool-{n}"))).await.expect(201);
     }
     let ids = |items: Vec<Value>| {
-        let ids =
-            items.iter().map(|item| item["id"].as_str().unwrap().trim_start_matches("pool-").to_owned());
+        let ids = items
+            .iter()
+            .map(|item| item["id"].as_str().unwrap().trim_start_matches("pool-").to_owned());
         ids.collect::<Vec<_>>().join("")
     };
     let (items, pages) = server.walk("/pools?maxresults=3").await;
     assert_eq!((ids(items), pages), ("0123456".to_owned(), 3));
-    let (items, _) = server.walk("/pools?$filter=startswith(id,'POOL-')%20and%20id%20gt%20'pool-4'").await;
+    let (items, _) =
+        server.walk("/pools?$filter=startswith(id,'POOL-')%20and%20id%20gt%20'pool-4'").await;
     assert_eq!(ids(items), "56");
     let (items, _) = server.walk("/pools?$filter=enableAutoScale%20eq%20true&maxresults=1").await;
     assert_eq!(ids(items), "");
-    for bad in ["$filter=x%20eq%201", "$filter=state%20gt%20'a'", "$skiptoken=AAAA", "$expand=tasks"] {
+    for bad in
+        ["$filter=x%20eq%201", "$filter=state%20gt%20'a'", "$skiptoken=AAAA", "$expand=tasks"]
+    {
         server.get(&format!("/pools?{bad}")).await.refused(400, "InvalidQueryParameterValue");
     }
     server.get("/pools?maxresults=0").await.refused(400, "OutOfRangeQueryParameterValue");
@@ -182,13 +199,17 @@ async fn nodes_are_read_back_as_the_model_says() {
     assert_eq!(node["affinityId"], format!("TVM:{id}"));
     assert_eq!(node["ipAddress"], "127.0.0.1");
     assert_eq!(node["recentTasks"][0]["taskUrl"], "http://batch.test:1/jobs/j/tasks/t");
-    let (idle, _) =
-        server.walk("/pools/p/nodes?$filter=state%20eq%20'Idle'&$select=id,state&maxresults=1").await;
+    let (idle, _) = server
+        .walk("/pools/p/nodes?$filter=state%20eq%20'Idle'&$select=id,state&maxresults=1")
+        .await;
     assert_eq!(idle.len(), 2);
     assert_eq!(idle[0].as_object().unwrap().len(), 2);
     let counts = server.get("/nodecounts").await.json()["value"][0].clone();
     conforms("BatchPoolNodeCounts", &counts);
-    assert_eq!((&counts["dedicated"]["running"], &counts["dedicated"]["total"]), (&json!(1), &json!(3)));
+    assert_eq!(
+        (&counts["dedicated"]["running"], &counts["dedicated"]["total"]),
+        (&json!(1), &json!(3))
+    );
     assert_eq!(counts["lowPriority"]["total"], 0);
     server.get("/pools/p/nodes/none").await.refused(404, "NodeNotFound");
     server.get("/pools/q/nodes").await.refused(404, "PoolNotFound");
@@ -214,20 +235,24 @@ async fn what_was_read_can_be_sent_back_without_passwords() {
     pool["userAccounts"] = json!(users(&["u", "v"]));
     let auto = json!({"poolLifetimeOption": "job", "pool": pool});
     let job = json!({"poolInfo": {"autoPoolSpecification": auto}});
-    let schedule = json!({"id": "s", "schedule": {"recurrenceInterval": "PT1H"}, "jobSpecification": job});
+    let schedule =
+        json!({"id": "s", "schedule": {"recurrenceInterval": "PT1H"}, "jobSpecification": job});
     server.post("/jobschedules", schedule).await.expect(201);
     let read = server.get("/jobschedules/s").await.expect(200);
     assert!(!String::from_utf8_lossy(&read.body).contains("secret"));
     server.send("PUT", "/jobschedules/s", &read.body, &[]).await.expect(200);
-    let old =
-        server.send_signed("GET", "/jobschedules/s?api-version=2020-03-01.11.0", b"", &[]).await.expect(200);
+    let old = server
+        .send_signed("GET", "/jobschedules/s?api-version=2020-03-01.11.0", b"", &[])
+        .await
+        .expect(200);
     let pool = &old.json()["jobSpecification"]["poolInfo"]["autoPoolSpecification"]["pool"];
     assert_eq!((&pool["maxTasksPerNode"], &pool["taskSlotsPerNode"]), (&json!(1), &Value::Null));
 
     let mut body = pool_body("p");
     body["userAccounts"] = json!(users(&["u"]));
     server.post("/pools", body.clone()).await.expect(201);
-    let accounts = json!({"userAccounts": server.get("/pools/p").await.json()["userAccounts"]}).to_string();
+    let accounts =
+        json!({"userAccounts": server.get("/pools/p").await.json()["userAccounts"]}).to_string();
     server.send("PATCH", "/pools/p", accounts.as_bytes(), &[]).await.expect(200);
     for names in [&["u", "u"][..], &[""], &["twenty-one-characters"]] {
         body["userAccounts"] = json!(users(names));
@@ -244,18 +269,21 @@ async fn images_that_programs_look_for() {
     for image in &images {
         conforms("BatchSupportedImage", image);
     }
-    for (offer, sku) in
-        [("ubuntuserver", "18.04-lts"), ("0001-com-ubuntu-server-jammy", "22_04-lts"), ("ubuntu-hpc", "2404")]
-    {
-        let found = images
-            .iter()
-            .any(|image| image["imageReference"]["offer"] == offer && image["imageReference"]["sku"] == sku);
+    for (offer, sku) in [
+        ("ubuntuserver", "18.04-lts"),
+        ("0001-com-ubuntu-server-jammy", "22_04-lts"),
+        ("ubuntu-hpc", "2404"),
+    ] {
+        let found = images.iter().any(|image| {
+            image["imageReference"]["offer"] == offer && image["imageReference"]["sku"] == sku
+        });
         assert!(found, "{offer} {sku}");
     }
     let (none, _) = server.walk("/supportedimages?$filter=osType%20eq%20'windows'").await;
     assert!(none.is_empty());
     let (agents, _) = server.walk("/nodeagentskus?maxresults=2").await;
-    let of_agents = agents.iter().flat_map(|agent| agent["verifiedImageReferences"].as_array().unwrap());
+    let of_agents =
+        agents.iter().flat_map(|agent| agent["verifiedImageReferences"].as_array().unwrap());
     assert_eq!(of_agents.count(), images.len());
     assert_eq!(agents[0]["id"], "batch.node.debian 11");
 }
@@ -282,7 +310,8 @@ async fn formulas_are_tried_given_and_taken_away() {
     server.post("/pools/p/resize", resize).await.refused(409, "OperationInvalidForCurrentState");
 
     // An error during a formula's evaluation does not fail the request.
-    let run = server.post("/pools/p/evaluateautoscale", json!({"autoScaleFormula": "$something"})).await;
+    let run =
+        server.post("/pools/p/evaluateautoscale", json!({"autoScaleFormula": "$something"})).await;
     let run = run.expect(200).json();
     conforms("AutoScaleRun", &run);
     assert_eq!(run["error"]["code"], "AutoScalingFormulaEvaluationError");
@@ -300,7 +329,8 @@ async fn formulas_are_tried_given_and_taken_away() {
         let change = json!({"autoScaleEvaluationInterval": interval});
         server.post("/pools/p/enableautoscale", change).await.expect(status);
     }
-    let again = server.post("/pools/p/enableautoscale", json!({"autoScaleFormula": "$x = 1"})).await;
+    let again =
+        server.post("/pools/p/enableautoscale", json!({"autoScaleFormula": "$x = 1"})).await;
     again.refused(503, "TooManyEnableAutoScaleRequests");
     assert_eq!(server.get("/pools/p").await.json()["autoScaleFormula"], formula);
 

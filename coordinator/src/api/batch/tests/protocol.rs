@@ -1,4 +1,5 @@
-//! Rules for every request: authentication, versions, headers, errors, and unimplemented operations.
+//! Rules for every request: authentication, versions, headers, errors, and unimplemented
+//! operations.
 
 use super::server::{NOW, Server, VERSION, conforms};
 use serde_json::json;
@@ -14,8 +15,16 @@ async fn requests_need_a_good_signature() {
     let cases = [
         ("Bearer abc", 403, "AuthenticationFailed"),
         ("SharedKey lote", 400, "InvalidAuthenticationInfo"),
-        ("SharedKey nobody:X57ZsBs7lhNKRwf7Z1UrLhpZ62TIBtIj03qdrzoTWnM=", 403, "AuthenticationFailed"),
-        ("SharedKey lote:X57ZsBs7lhNKRwf7Z1UrLhpZ62TIBtIj03qdrzoTWnM=", 403, "AuthenticationFailed"),
+        (
+            "SharedKey nobody:X57ZsBs7lhNKRwf7Z1UrLhpZ62TIBtIj03qdrzoTWnM=",
+            403,
+            "AuthenticationFailed",
+        ),
+        (
+            "SharedKey lote:X57ZsBs7lhNKRwf7Z1UrLhpZ62TIBtIj03qdrzoTWnM=",
+            403,
+            "AuthenticationFailed",
+        ),
     ];
     for (authorization, status, code) in cases {
         let headers = [("ocp-date", date.as_str()), ("authorization", authorization)];
@@ -32,9 +41,14 @@ async fn requests_need_a_good_signature() {
 #[actix_rt::test]
 async fn versions_are_checked_before_operations() {
     let server = Server::new();
-    let answer =
-        server.send_signed("GET", "/pools", b"", &[]).await.refused(400, "MissingRequiredQueryParameter");
-    assert_eq!(answer.json()["values"], json!([{"key": "QueryParameterName", "value": "api-version"}]));
+    let answer = server
+        .send_signed("GET", "/pools", b"", &[])
+        .await
+        .refused(400, "MissingRequiredQueryParameter");
+    assert_eq!(
+        answer.json()["values"],
+        json!([{"key": "QueryParameterName", "value": "api-version"}])
+    );
     let unknown = server.send_signed("GET", "/pools?api-version=2001-01-01", b"", &[]).await;
     unknown.refused(400, "UnsupportedRequestVersion");
 }
@@ -105,6 +119,9 @@ async fn health_and_metrics() {
     server.send_raw("GET", "/readyz", b"", &[]).await.expect(200);
     let text = server.send_raw("GET", "/metrics", b"", &[]).await.expect(200).body;
     let text = String::from_utf8(text.to_vec()).unwrap();
-    assert!(text.contains(r#"lote_batch_requests_total{operation="Pool_List",status="200"} 1"#), "{text}");
+    assert!(
+        text.contains(r#"lote_batch_requests_total{operation="Pool_List",status="200"} 1"#),
+        "{text}"
+    );
     assert!(text.contains(r#"lote_tasks{state="active"} 0"#), "{text}");
 }

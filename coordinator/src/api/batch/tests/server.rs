@@ -58,7 +58,8 @@ impl Store for Rows {
     }
 }
 
-/// Fake files, keyed by node and by path relative to the node's root. A path that ends in `/` is a directory.
+/// Fake files, keyed by node and by path relative to the node's root. A path that ends in `/` is a
+/// directory.
 #[derive(Debug, Default)]
 pub struct FakeFiles(pub RwLock<BTreeMap<(NodeKey, String), Vec<u8>>>);
 
@@ -80,11 +81,18 @@ impl NodeFiles for FakeFiles {
             return Ok(Self::properties(false, bytes.len() as u64));
         }
         let directory = format!("{path}/");
-        let is_directory = files.keys().any(|(found, name)| *found == node && name.starts_with(&directory));
+        let is_directory =
+            files.keys().any(|(found, name)| *found == node && name.starts_with(&directory));
         if is_directory { Ok(Self::properties(true, 0)) } else { Err(Error::NotFound) }
     }
 
-    async fn read(&self, node: NodeKey, path: &str, start: u64, end: Option<u64>) -> Result<Content, Error> {
+    async fn read(
+        &self,
+        node: NodeKey,
+        path: &str,
+        start: u64,
+        end: Option<u64>,
+    ) -> Result<Content, Error> {
         let properties = self.stat(node, path).await?;
         let length = properties.length;
         let end = end.unwrap_or(length).min(length);
@@ -129,9 +137,9 @@ impl NodeFiles for FakeFiles {
             return Err(Error::NotEmpty);
         }
         let below = format!("{path}/");
-        self.0
-            .write()
-            .retain(|(owner, name), _| *owner != node || (name != path && !name.starts_with(&below)));
+        self.0.write().retain(|(owner, name), _| {
+            *owner != node || (name != path && !name.starts_with(&below))
+        });
         Ok(())
     }
 
@@ -205,8 +213,9 @@ impl Server {
         let start = world.now;
         let ticks = std::sync::atomic::AtomicU64::new(0);
         // The clock advances one second per command.
-        let clock =
-            move || start.plus_ms(1_000 * (1 + ticks.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
+        let clock = move || {
+            start.plus_ms(1_000 * (1 + ticks.fetch_add(1, std::sync::atomic::Ordering::Relaxed)))
+        };
         Server::with_engine(direct::start(world.cluster, store, clock))
     }
 
@@ -224,14 +233,24 @@ impl Server {
     }
 
     /// Sends a request signed with the key of account `lote`.
-    pub async fn send(&self, method: &str, target: &str, body: &[u8], headers: &[(&str, &str)]) -> Answer {
+    pub async fn send(
+        &self,
+        method: &str,
+        target: &str,
+        body: &[u8],
+        headers: &[(&str, &str)],
+    ) -> Answer {
         let glue = if target.contains('?') { '&' } else { '?' };
         let target = format!("{target}{glue}api-version={VERSION}");
         self.send_signed(method, &target, body, headers).await
     }
 
     /// Returns the headers of a signed request, including the signature.
-    pub fn signed_headers(method: &str, target: &str, more: &[(&str, &str)]) -> Vec<(String, String)> {
+    pub fn signed_headers(
+        method: &str,
+        target: &str,
+        more: &[(&str, &str)],
+    ) -> Vec<(String, String)> {
         let date = NOW.to_http_date();
         let mut all = vec![("host", "batch.test:1"), ("ocp-date", date.as_str())];
         all.extend_from_slice(more);
@@ -274,13 +293,14 @@ impl Server {
     ) -> Answer {
         let leads = crate::leadership::Leadership { is_ours: true, ..Default::default() };
         let leadership = tokio::sync::watch::channel(leads).1;
-        let ops = Ops { engine: self.engine.clone(), metrics: self.api.metrics.clone(), leadership };
+        let ops =
+            Ops { engine: self.engine.clone(), metrics: self.api.metrics.clone(), leadership };
         let app = App::new()
             .configure(|config| native::service(config, ops))
             .configure(|config| service(config, self.api.clone()));
         let app = test::init_service(app).await;
-        let mut request =
-            test::TestRequest::with_uri(target).method(Method::from_bytes(method.as_bytes()).unwrap());
+        let mut request = test::TestRequest::with_uri(target)
+            .method(Method::from_bytes(method.as_bytes()).unwrap());
         for (name, value) in headers {
             request = request.insert_header((*name, *value));
         }
@@ -288,8 +308,9 @@ impl Server {
         let response: ServiceResponse = test::call_service(&app, request).await;
         let status = response.status().as_u16();
         let pairs = response.headers().iter();
-        let headers =
-            pairs.map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned())).collect();
+        let headers = pairs
+            .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()))
+            .collect();
         let body = test::read_body(response).await;
         Answer { status, headers, body }
     }
@@ -310,20 +331,31 @@ impl Server {
             assert!(pages < 10_000, "an endless list");
             items.extend(answer["value"].as_array().unwrap().iter().cloned());
             let Some(link) = answer["odata.nextLink"].as_str() else { return (items, pages) };
-            let target =
-                link.strip_prefix("http://batch.test:1").expect("a link to where the client was").to_owned();
+            let target = link
+                .strip_prefix("http://batch.test:1")
+                .expect("a link to where the client was")
+                .to_owned();
             answer = self.send_signed("GET", &target, b"", &[]).await.expect(200).json();
         }
         unreachable!()
     }
 }
 
-/// Signs like the Python client. This is a separate implementation, so that it tests the server's implementation.
+/// Signs like the Python client. This is a separate implementation, so that it tests the server's
+/// implementation.
 fn signature(method: &str, target: &str, headers: &[(&str, &str)]) -> String {
-    let value = |name: &str| headers.iter().find(|(found, _)| *found == name).map_or("", |(_, value)| *value);
+    let value = |name: &str| {
+        headers.iter().find(|(found, _)| *found == name).map_or("", |(_, value)| *value)
+    };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let names =
-        ["content-encoding", "content-language", "content-length", "content-md5", "content-type", "date"];
+    let names = [
+        "content-encoding",
+        "content-language",
+        "content-length",
+        "content-md5",
+        "content-type",
+        "date",
+    ];
     let more = ["if-modified-since", "if-match", "if-none-match", "if-unmodified-since", "range"];
     let mut lines = vec![method.to_owned()];
     lines.extend(names.iter().chain(&more).map(|name| value(name).to_owned()));

@@ -1,4 +1,5 @@
-//! Tests that need a real connection: content lengths without bodies, and responses that arrive while the client still sends.
+//! Tests that need a real connection: content lengths without bodies, and responses that arrive
+//! while the client still sends.
 
 use super::files::with_files;
 use super::server::{Server, VERSION};

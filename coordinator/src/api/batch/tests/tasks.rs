@@ -50,10 +50,14 @@ async fn a_task_is_read_back_as_the_model_says() {
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(&task[name], value, "{name}");
     }
-    assert_eq!(task["outputFiles"][0]["destination"]["container"]["uploadHeaders"][0]["value"], "a/b");
+    assert_eq!(
+        task["outputFiles"][0]["destination"]["container"]["uploadHeaders"][0]["value"],
+        "a/b"
+    );
     let exists = json!({"id": "t1", "commandLine": "x"});
     let again = server.post("/jobs/job/tasks", exists.clone()).await.refused(409, "TaskExists");
-    let sentence = again.json()["message"]["value"].as_str().unwrap().lines().next().unwrap().to_owned();
+    let sentence =
+        again.json()["message"]["value"].as_str().unwrap().lines().next().unwrap().to_owned();
     assert_eq!(sentence, "The specified task already exists.");
     server.post("/jobs/none/tasks", exists).await.refused(404, "JobNotFound");
     server.get("/jobs/job/tasks/none").await.refused(404, "TaskNotFound");
@@ -140,14 +144,24 @@ async fn a_running_and_a_failed_task() {
         ("executionInfo/exitCode le 3 and state ne 'active'", "fails,works"),
         ("lastModifiedTime gt DateTime'2001-01-01' and startswith(id,'W')", "works"),
     ] {
-        let (items, _) = server.walk(&format!("/jobs/j/tasks?$filter={}", filter.replace(' ', "%20"))).await;
+        let (items, _) =
+            server.walk(&format!("/jobs/j/tasks?$filter={}", filter.replace(' ', "%20"))).await;
         let ids: Vec<&str> = items.iter().map(|item| item["id"].as_str().unwrap()).collect();
         assert_eq!(ids.join(","), expected, "{filter}");
     }
-    server.send("POST", "/jobs/j/tasks/works/reactivate", b"", &[]).await.refused(409, "TaskSucceeded");
+    server
+        .send("POST", "/jobs/j/tasks/works/reactivate", b"", &[])
+        .await
+        .refused(409, "TaskSucceeded");
     server.send("POST", "/jobs/j/tasks/fails/reactivate", b"", &[]).await.expect(204);
-    server.send("POST", "/jobs/j/tasks/fails/reactivate", b"", &[]).await.refused(409, "TaskNotCompleted");
-    server.send("POST", "/jobs/j/tasks/works/terminate", b"{}", &[]).await.refused(409, "TaskCompleted");
+    server
+        .send("POST", "/jobs/j/tasks/fails/reactivate", b"", &[])
+        .await
+        .refused(409, "TaskNotCompleted");
+    server
+        .send("POST", "/jobs/j/tasks/works/terminate", b"{}", &[])
+        .await
+        .refused(409, "TaskCompleted");
     let put = br#"{"constraints": {"maxTaskRetryCount": 2}}"#;
     server.send("PUT", "/jobs/j/tasks/runs", put, &[]).await.expect(200);
     let task = server.get("/jobs/j/tasks/runs?$select=constraints").await.json();
@@ -188,7 +202,10 @@ async fn a_collection_answers_for_each_task() {
         ]
     );
     assert_eq!(results[0]["location"], "http://batch.test:1/jobs/Job/tasks/a");
-    server.post("/jobs/none/addtaskcollection", json!({"value": []})).await.refused(404, "JobNotFound");
+    server
+        .post("/jobs/none/addtaskcollection", json!({"value": []}))
+        .await
+        .refused(404, "JobNotFound");
     server
         .post("/jobs/none/addtaskcollection", json!({"value": [task("a")]}))
         .await
@@ -204,7 +221,11 @@ async fn a_large_collection_becomes_several_commands() {
     let server = with_job().await;
     let task = |n: usize| json!({"id": format!("t{n:03}"), "commandLine": "x".repeat(9_000)});
     let tasks: Vec<Value> = (0..100).map(task).collect();
-    let answer = server.post("/jobs/Job/addtaskcollection", json!({"value": tasks})).await.expect(200).json();
+    let answer = server
+        .post("/jobs/Job/addtaskcollection", json!({"value": tasks}))
+        .await
+        .expect(200)
+        .json();
     let results = answer["value"].as_array().unwrap();
     assert!(results.iter().all(|result| result["status"] == "success"));
     let ids: Vec<String> =
@@ -224,12 +245,14 @@ fn huge_task() -> Value {
     json!({"id": "huge", "commandLine": "x".repeat(300_000)})
 }
 
-/// While tasks are added and deleted between pages, a task that exists throughout is listed exactly once.
+/// While tasks are added and deleted between pages, a task that exists throughout is listed exactly
+/// once.
 #[actix_rt::test]
 async fn a_walk_never_repeats_or_skips() {
     let server = with_job().await;
     let add = |from: usize, to: usize, step: usize| {
-        let tasks = (from..to).step_by(step).map(|n| json!({"id": format!("{n:03}"), "commandLine": "x"}));
+        let tasks =
+            (from..to).step_by(step).map(|n| json!({"id": format!("{n:03}"), "commandLine": "x"}));
         json!({"value": tasks.collect::<Vec<_>>()})
     };
     server.post("/jobs/Job/addtaskcollection", add(0, 100, 2)).await.expect(200);
@@ -239,11 +262,16 @@ async fn a_walk_never_repeats_or_skips() {
     loop {
         let page = server.send_signed("GET", &target, b"", &[]).await.expect(200).json();
         let items = page["value"].as_array().unwrap();
-        seen.extend(items.iter().map(|item| item["id"].as_str().unwrap().parse::<usize>().unwrap()));
-        // Add odd ids and delete some even ones, before and after the current list position. Multiples of four stay.
+        seen.extend(
+            items.iter().map(|item| item["id"].as_str().unwrap().parse::<usize>().unwrap()),
+        );
+        // Add odd ids and delete some even ones, before and after the current list position.
+        // Multiples of four stay.
         let odd = json!({"id": format!("{:03}", ((turn * 37) % 100) | 1), "commandLine": "x"});
         server.post("/jobs/Job/tasks", odd).await;
-        server.send("DELETE", &format!("/jobs/Job/tasks/{:03}", (turn * 20 + 2) % 100), b"", &[]).await;
+        server
+            .send("DELETE", &format!("/jobs/Job/tasks/{:03}", (turn * 20 + 2) % 100), b"", &[])
+            .await;
         turn += 1;
         match page["odata.nextLink"].as_str() {
             None => break,
@@ -258,7 +286,8 @@ async fn a_walk_never_repeats_or_skips() {
     }
 }
 
-/// With a filter that few tasks match, the server scans several batches of tasks for one page; the client does not notice.
+/// With a filter that few tasks match, the server scans several batches of tasks for one page; the
+/// client does not notice.
 #[actix_rt::test]
 async fn rare_tasks_are_found_in_long_lists() {
     let mut world = World::new();
@@ -278,7 +307,8 @@ async fn what_a_task_has_beyond_its_command_can_be_selected() {
     let several = json!({"numberOfInstances": 2, "coordinationCommandLine": "x"});
     let task = json!({"id": "t", "commandLine": "x", "multiInstanceSettings": several});
     server.post("/jobs/j/tasks", task).await.expect(201);
-    let task = server.get("/jobs/j/tasks/t?$select=id,multiInstanceSettings").await.expect(200).json();
+    let task =
+        server.get("/jobs/j/tasks/t?$select=id,multiInstanceSettings").await.expect(200).json();
     assert_eq!(task["multiInstanceSettings"]["numberOfInstances"], 2, "{task}");
     assert!(task.get("commandLine").is_none());
 }

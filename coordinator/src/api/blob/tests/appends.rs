@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 const APPEND: (&str, &str) = ("x-ms-blob-type", "AppendBlob");
 
 async fn make(rig: &Rig, blob: &str) {
-    let made = rig.send("PUT", blob, &[APPEND, ("x-ms-blob-content-type", "text/plain")], b"").await;
+    let made =
+        rig.send("PUT", blob, &[APPEND, ("x-ms-blob-content-type", "text/plain")], b"").await;
     assert_eq!(made.status, 201);
 }
 
@@ -51,10 +52,16 @@ async fn conditions_of_an_append() {
     assert_eq!(append(&rig, &[], b"").await.outcome(), (400, "InvalidHeaderValue"));
     let at = |position| [("x-ms-blob-condition-appendpos", position)];
     assert_eq!(append(&rig, &at("0"), b"1234").await.status, 201);
-    assert_eq!(append(&rig, &at("0"), b"1234").await.outcome(), (412, "AppendPositionConditionNotMet"));
+    assert_eq!(
+        append(&rig, &at("0"), b"1234").await.outcome(),
+        (412, "AppendPositionConditionNotMet")
+    );
     assert_eq!(append(&rig, &at("x"), b"1234").await.outcome(), (400, "InvalidHeaderValue"));
     let max = |size| [("x-ms-blob-condition-maxsize", size)];
-    assert_eq!(append(&rig, &max("7"), b"5678").await.outcome(), (412, "MaxBlobSizeConditionNotMet"));
+    assert_eq!(
+        append(&rig, &max("7"), b"5678").await.outcome(),
+        (412, "MaxBlobSizeConditionNotMet")
+    );
     assert_eq!(append(&rig, &max("8"), b"5678").await.status, 201);
     let old = [("if-match", "\"0x1\"")];
     assert_eq!(append(&rig, &old, b"9").await.outcome(), (412, "ConditionNotMet"));
@@ -87,7 +94,10 @@ async fn a_block_whose_fate_is_unknown_is_not_written_again() {
     assert_eq!(append(&rig, &[], b"x").await.outcome(), (503, "ServerBusy"));
     assert_eq!(rig.get("/acct/cont/log").await.body, b"x");
     // A block list is not committed twice either; the second commit would find no staged blocks.
-    assert_eq!(rig.send("PUT", "/acct/cont/b?comp=block&blockid=QQ==", &[], b"y").await.status, 201);
+    assert_eq!(
+        rig.send("PUT", "/acct/cont/b?comp=block&blockid=QQ==", &[], b"y").await.status,
+        201
+    );
     rig.local.unanswered.store(1, Ordering::SeqCst);
     let list = b"<BlockList><Latest>QQ==</Latest></BlockList>";
     assert_eq!(

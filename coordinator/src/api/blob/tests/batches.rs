@@ -9,8 +9,9 @@ fn part(rig: &Rig, id: usize, method: &str, target: &str) -> String {
     let headers = [("x-ms-date", date.as_str()), ("content-length", "0")];
     let signature = shared_key(method, target, &headers);
     format!(
-        "--b_1\r\nContent-Type: application/http\r\nContent-ID: {id}\r\n\r\n{method} {target}? HTTP/1.1\r\n\
-         x-ms-date: {date}\r\nContent-Length: 0\r\nAuthorization: SharedKey acct:{signature}\r\n\r\n"
+        "--b_1\r\nContent-Type: application/http\r\nContent-ID: {id}\r\n\r\n{method} {target}? \
+         HTTP/1.1\r\nx-ms-date: {date}\r\nContent-Length: 0\r\nAuthorization: SharedKey \
+         acct:{signature}\r\n\r\n"
     )
 }
 
@@ -30,7 +31,10 @@ fn statuses(answer: &Answer) -> Vec<(String, u16)> {
         line.split(' ').next().unwrap().to_owned()
     };
     let inner = &parts[1..parts.len() - 1];
-    inner.iter().map(|part| (line(part, "Content-ID: "), line(part, "HTTP/1.1 ").parse().unwrap())).collect()
+    inner
+        .iter()
+        .map(|part| (line(part, "Content-ID: "), line(part, "HTTP/1.1 ").parse().unwrap()))
+        .collect()
 }
 
 #[actix_rt::test]
@@ -70,8 +74,9 @@ async fn parts_need_permissions_of_their_own() {
     rig.put("/acct/cont/a", &[], b"x").await;
     let ask = async |of_batch: &str, of_part: &str| {
         let query = sas(&rig, of_part);
-        let body =
-            format!("--b_1\r\nContent-ID: 0\r\n\r\nDELETE /acct/cont/a?{query} HTTP/1.1\r\n\r\n--b_1--");
+        let body = format!(
+            "--b_1\r\nContent-ID: 0\r\n\r\nDELETE /acct/cont/a?{query} HTTP/1.1\r\n\r\n--b_1--"
+        );
         let headers = [("content-type", "multipart/mixed; boundary=b_1")];
         let target = format!("/acct/cont?restype=container&comp=batch&{}", sas(&rig, of_batch));
         statuses(&rig.send_raw("POST", &target, &headers, body.as_bytes()).await)[0].1

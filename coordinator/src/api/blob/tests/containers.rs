@@ -30,8 +30,9 @@ async fn containers_come_and_go() {
         assert_eq!(found.header("etag"), made.header("etag"));
         assert_eq!(found.body, b"");
     }
-    let changed =
-        rig.send("PUT", "/acct/cont?restype=container&comp=metadata", &[("x-ms-meta-a", "b")], b"").await;
+    let changed = rig
+        .send("PUT", "/acct/cont?restype=container&comp=metadata", &[("x-ms-meta-a", "b")], b"")
+        .await;
     assert_eq!(changed.status, 200);
     assert_ne!(changed.header("etag"), made.header("etag"));
     let stale = [("if-match", made.header("etag"))];
@@ -87,14 +88,19 @@ async fn listing_blobs() {
     let rig = Rig::new();
     rig.create("cont").await;
     for name in ["a.txt", "dir/1", "dir/2", "dir/sub/3", "other/x", "z&<>"] {
-        let target =
-            format!("/acct/cont/{}", name.replace('&', "%26").replace('<', "%3C").replace('>', "%3E"));
+        let target = format!(
+            "/acct/cont/{}",
+            name.replace('&', "%26").replace('<', "%3C").replace('>', "%3E")
+        );
         let headers = [("content-type", "text/plain"), ("x-ms-meta-key", "a<b")];
         assert_eq!(rig.put(&target, &headers, name.as_bytes()).await.status, 201);
     }
     let list = "/acct/cont?restype=container&comp=list";
     let all = rig.get(list).await;
-    assert_eq!(all.texts("Name"), ["a.txt", "dir/1", "dir/2", "dir/sub/3", "other/x", "z&amp;&lt;&gt;"]);
+    assert_eq!(
+        all.texts("Name"),
+        ["a.txt", "dir/1", "dir/2", "dir/sub/3", "other/x", "z&amp;&lt;&gt;"]
+    );
     assert_eq!(all.texts("Content-Length"), ["5", "5", "5", "9", "7", "4"]);
     assert_eq!(all.texts("Content-Type")[0], "text/plain");
     assert!(all.texts("Etag")[0].starts_with("0x"), "unquoted");
@@ -108,7 +114,8 @@ async fn listing_blobs() {
     assert_eq!(inside.texts("Name"), ["dir/1", "dir/2", "dir/sub/"]);
     let late = rig.get(&format!("{list}&startFrom=dir%2F2")).await;
     assert_eq!(late.texts("Name"), all.texts("Name")[2..]);
-    // Paging must give the same list, even when a delimiter groups names. azcopy requests one entry per page.
+    // Paging must give the same list, even when a delimiter groups names. azcopy requests one entry
+    // per page.
     for query in ["", "&delimiter=/", "&prefix=dir", "&startFrom=dir%2F2"] {
         let whole = rig.get(&format!("{list}{query}")).await;
         let mut found = Vec::new();
@@ -141,7 +148,11 @@ async fn what_is_not_built_says_so() {
         ("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-source-if-tags", "a='b'")]),
         ("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-tags", "a=b")]),
         ("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-encryption-key", "AAAA")]),
-        ("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-structured-body", "XSM/1.0; properties=crc64")]),
+        (
+            "PUT",
+            "/acct/cont/b?comp=metadata",
+            &[("x-ms-structured-body", "XSM/1.0; properties=crc64")],
+        ),
         ("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-legal-hold", "true")]),
     ];
     for (method, target, headers) in cases {

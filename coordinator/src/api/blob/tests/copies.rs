@@ -33,7 +33,12 @@ async fn a_copy_of_a_blob_here_has_its_content_and_says_where_from() {
     for (target, synchronous) in [("/acct/cont/one", "false"), ("/acct/cont/two", "true")] {
         let headers = [("x-ms-requires-sync", synchronous)];
         let answer = copy(&rig, target, &url("/acct/cont/a%20b"), &headers).await;
-        assert_eq!((answer.status, answer.header("x-ms-copy-status")), (202, "success"), "{}", answer.text());
+        assert_eq!(
+            (answer.status, answer.header("x-ms-copy-status")),
+            (202, "success"),
+            "{}",
+            answer.text()
+        );
         let found = rig.get(target).await;
         assert!(found.body == content);
         assert_eq!(found.header("content-type"), "text/csv");
@@ -50,7 +55,8 @@ async fn a_copy_of_a_blob_here_has_its_content_and_says_where_from() {
     let cloud = "https://acct.blob.core.windows.net/cont/a%20b";
     assert_eq!(copy(&rig, "/acct/cont/az", cloud, &[]).await.status, 202);
     assert!(rig.get("/acct/cont/az").await.body == content);
-    // The request's metadata replaces the source's. A blob that overwrites a copy does not count as a copy.
+    // The request's metadata replaces the source's. A blob that overwrites a copy does not count as
+    // a copy.
     copy(&rig, "/acct/cont/one", &url("/acct/cont/a%20b"), &[("x-ms-meta-n", "1")]).await;
     let found = rig.get("/acct/cont/one").await;
     assert_eq!((found.header("x-ms-meta-n"), found.header("x-ms-meta-k")), ("1", ""));
@@ -65,12 +71,15 @@ async fn blocks_and_whole_blobs_from_ranges_and_sources() {
     let rig = Rig::new();
     let content = with_source(&rig).await;
     let source = url("/acct/cont/a%20b");
-    for (id, range) in [("QQ==", "bytes=0-1999999"), ("Qg==", "bytes=2000000-"), ("Qw==", "bytes=5-9")] {
+    for (id, range) in
+        [("QQ==", "bytes=0-1999999"), ("Qg==", "bytes=2000000-"), ("Qw==", "bytes=5-9")]
+    {
         let target = format!("/acct/cont/made?comp=block&blockid={id}");
         let answer = copy(&rig, &target, &source, &[("x-ms-source-range", range)]).await;
         assert_eq!(answer.status, 201, "{}", answer.text());
     }
-    let list = b"<BlockList><Latest>Qg==</Latest><Latest>Qw==</Latest><Latest>QQ==</Latest></BlockList>";
+    let list =
+        b"<BlockList><Latest>Qg==</Latest><Latest>Qw==</Latest><Latest>QQ==</Latest></BlockList>";
     assert_eq!(rig.send("PUT", "/acct/cont/made?comp=blocklist", &[], list).await.status, 201);
     let expected = [&content[2_000_000..], &content[5..10], &content[..2_000_000]].concat();
     assert!(rig.get("/acct/cont/made").await.body == expected);
@@ -78,7 +87,9 @@ async fn blocks_and_whole_blobs_from_ranges_and_sources() {
     let answer = copy(&rig, "/acct/cont/made?comp=block&blockid=QQ==", &source, &beyond).await;
     assert_eq!(answer.outcome(), (416, "InvalidRange"));
     let block_blob = ("x-ms-blob-type", "BlockBlob");
-    let put = copy(&rig, "/acct/cont/put", &source, &[block_blob, ("x-ms-blob-content-type", "t/x")]).await;
+    let put =
+        copy(&rig, "/acct/cont/put", &source, &[block_blob, ("x-ms-blob-content-type", "t/x")])
+            .await;
     assert_eq!(put.status, 201);
     let found = rig.get("/acct/cont/put").await;
     assert!(found.body == content);
@@ -104,7 +115,10 @@ async fn a_blob_of_any_size_gets_another_name() {
     let block = vec![7; 8 * 1024 * 1024];
     let count = 626;
     let size = block.len() * count;
-    assert_eq!(rig.send("PUT", "/acct/cont/large?comp=block&blockid=QQ==", &[], &block).await.status, 201);
+    assert_eq!(
+        rig.send("PUT", "/acct/cont/large?comp=block&blockid=QQ==", &[], &block).await.status,
+        201
+    );
     let list = format!("<BlockList>{}</BlockList>", "<Latest>QQ==</Latest>".repeat(count));
     let committed = rig.send("PUT", "/acct/cont/large?comp=blocklist", &[], list.as_bytes()).await;
     assert_eq!(committed.status, 201, "{}", committed.text());
@@ -129,8 +143,14 @@ async fn who_may_copy_what() {
     with_source(&rig).await;
     let source = url("/acct/cont/a%20b");
     let unverified = (404, "CannotVerifyCopySource");
-    assert_eq!(copy(&rig, "/acct/cont/x", &url("/acct/cont/none"), &[]).await.outcome(), unverified);
-    assert_eq!(copy(&rig, "/acct/none/x", &source, &[]).await.outcome(), (404, "ContainerNotFound"));
+    assert_eq!(
+        copy(&rig, "/acct/cont/x", &url("/acct/cont/none"), &[]).await.outcome(),
+        unverified
+    );
+    assert_eq!(
+        copy(&rig, "/acct/none/x", &source, &[]).await.outcome(),
+        (404, "ContainerNotFound")
+    );
     assert_eq!(
         copy(&rig, "/acct/cont/x", "file:///etc/passwd", &[]).await.outcome(),
         (400, "InvalidHeaderValue")
@@ -155,15 +175,23 @@ async fn who_may_copy_what() {
         ("if-match", "\"0x1\"", "TargetConditionNotMet"),
     ];
     for (name, value, code) in conditions {
-        assert_eq!(copy(&rig, "/acct/cont/x", &source, &[(name, value)]).await.outcome(), (412, code));
+        assert_eq!(
+            copy(&rig, "/acct/cont/x", &source, &[(name, value)]).await.outcome(),
+            (412, code)
+        );
     }
     let new = [("if-none-match", "*")];
-    assert_eq!(copy(&rig, "/acct/cont/x", &source, &new).await.outcome(), (409, "BlobAlreadyExists"));
-    let wrong = [("x-ms-blob-type", "BlockBlob"), ("x-ms-source-content-md5", "1B2M2Y8AsgTpgAmY7PhCfg==")];
+    assert_eq!(
+        copy(&rig, "/acct/cont/x", &source, &new).await.outcome(),
+        (409, "BlobAlreadyExists")
+    );
+    let wrong =
+        [("x-ms-blob-type", "BlockBlob"), ("x-ms-source-content-md5", "1B2M2Y8AsgTpgAmY7PhCfg==")];
     assert_eq!(copy(&rig, "/acct/cont/x", &source, &wrong).await.outcome(), (400, "Md5Mismatch"));
 }
 
-/// Starts a server that gives each connection the next of `answers`. Returns its URL, and a thread that returns the requests.
+/// Starts a server that gives each connection the next of `answers`. Returns its URL, and a thread
+/// that returns the requests.
 fn server(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/file?secret=1", listener.local_addr().unwrap());
@@ -182,7 +210,10 @@ fn server(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>
 }
 
 fn answer(status: &str, headers: &str, body: &str) -> String {
-    format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n{headers}\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n{headers}\r\n{body}",
+        body.len()
+    )
 }
 
 #[actix_rt::test]
@@ -218,7 +249,10 @@ async fn a_source_elsewhere_is_fetched() {
         assert!(!answer.text().contains("secret"), "{}", answer.text());
     }
     let condition = [("x-ms-source-if-match", "\"0x7\"")];
-    assert_eq!(copy(&rig, "/acct/cont/z", &url, &condition).await.outcome(), (412, "SourceConditionNotMet"));
+    assert_eq!(
+        copy(&rig, "/acct/cont/z", &url, &condition).await.outcome(),
+        (412, "SourceConditionNotMet")
+    );
     let asked = server.join().unwrap();
     assert!(asked[0].starts_with("GET /file?secret=1 "), "{}", asked[0]);
     assert!(asked[1].contains("bytes=2-4") && asked[6].contains("if-match: \"0x7\""));

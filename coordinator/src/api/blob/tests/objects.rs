@@ -20,8 +20,11 @@ async fn put_get_head_delete() {
     rig.create("cont").await;
     for size in [0, 1, 65_536, 1 << 20, (1 << 20) + 1, 3_000_000] {
         let data = bytes(size);
-        let headers =
-            [("content-type", "text/plain"), ("x-ms-meta-k", "v w"), ("x-ms-blob-cache-control", "no-store")];
+        let headers = [
+            ("content-type", "text/plain"),
+            ("x-ms-meta-k", "v w"),
+            ("x-ms-blob-cache-control", "no-store"),
+        ];
         let put = rig.put("/acct/cont/b", &headers, &data).await;
         assert_eq!(put.status, 201);
         assert_eq!(put.header("content-md5"), md5(&data));
@@ -47,11 +50,16 @@ async fn put_get_head_delete() {
     // Deleting only the snapshots leaves the blob intact. Lote has no snapshots.
     let only = [("x-ms-delete-snapshots", "only")];
     assert_eq!(rig.send("DELETE", "/acct/cont/b", &only, b"").await.status, 202);
-    assert_eq!(rig.send("DELETE", "/acct/cont/none", &only, b"").await.outcome(), (404, "BlobNotFound"));
-    let neither = rig.send("DELETE", "/acct/cont/b", &[("x-ms-delete-snapshots", "all")], b"").await;
+    assert_eq!(
+        rig.send("DELETE", "/acct/cont/none", &only, b"").await.outcome(),
+        (404, "BlobNotFound")
+    );
+    let neither =
+        rig.send("DELETE", "/acct/cont/b", &[("x-ms-delete-snapshots", "all")], b"").await;
     assert_eq!(neither.outcome(), (400, "InvalidHeaderValue"));
     assert_eq!(rig.get("/acct/cont/b").await.status, 200);
-    let gone = rig.send("DELETE", "/acct/cont/b", &[("x-ms-delete-snapshots", "include")], b"").await;
+    let gone =
+        rig.send("DELETE", "/acct/cont/b", &[("x-ms-delete-snapshots", "include")], b"").await;
     assert_eq!((gone.status, gone.header("x-ms-delete-type-permanent")), (202, "true"));
     for method in ["GET", "HEAD", "DELETE"] {
         let missing = rig.send(method, "/acct/cont/b", &[], b"").await;
@@ -112,8 +120,11 @@ async fn ranges() {
     }
     let both = [("range", "bytes=0-9"), ("x-ms-range", "bytes=5-6")];
     assert_eq!(rig.send("GET", "/acct/cont/b", &both, b"").await.body, data[5..7]);
-    for (blob, value, size) in [("b", "bytes=2500000-", 2_500_000), ("empty", "bytes=0-33554431", 0)] {
-        let refused = rig.send("GET", &format!("/acct/cont/{blob}"), &[("x-ms-range", value)], b"").await;
+    for (blob, value, size) in
+        [("b", "bytes=2500000-", 2_500_000), ("empty", "bytes=0-33554431", 0)]
+    {
+        let refused =
+            rig.send("GET", &format!("/acct/cont/{blob}"), &[("x-ms-range", value)], b"").await;
         assert_eq!(refused.outcome(), (416, "InvalidRange"));
         assert_eq!(refused.header("content-range"), format!("bytes */{size}"));
     }
@@ -182,10 +193,17 @@ async fn no_condition_is_dropped() {
         (&[("if-match", "*"), ("x-ms-blob-if-match", "\"0xFFFF\"")], (400, "InvalidHeaderValue")),
         (&[("x-ms-if-tags", "state = 'geprüft'")], (400, "InvalidHeaderValue")),
         (&[("x-ms-blob-if-match", "\"ä\"")], (400, "InvalidHeaderValue")),
-        (&[("if-match", "\"0xFFFF\""), ("x-ms-blob-if-none-match", "\"0xFFFF\"")], (412, "ConditionNotMet")),
+        (
+            &[("if-match", "\"0xFFFF\""), ("x-ms-blob-if-none-match", "\"0xFFFF\"")],
+            (412, "ConditionNotMet"),
+        ),
     ];
     for (headers, outcome) in cases {
-        assert_eq!(rig.send("DELETE", "/acct/cont/b", headers, b"").await.outcome(), outcome, "{headers:?}");
+        assert_eq!(
+            rig.send("DELETE", "/acct/cont/b", headers, b"").await.outcome(),
+            outcome,
+            "{headers:?}"
+        );
     }
     assert_eq!(rig.get("/acct/cont/b").await.text(), "1");
 }
@@ -194,7 +212,8 @@ async fn no_condition_is_dropped() {
 async fn metadata_and_headers_are_replaced() {
     let rig = Rig::new();
     rig.create("cont").await;
-    let first = rig.put("/acct/cont/b", &[("x-ms-meta-a", "1"), ("content-encoding", "gzip")], b"1").await;
+    let first =
+        rig.put("/acct/cont/b", &[("x-ms-meta-a", "1"), ("content-encoding", "gzip")], b"1").await;
     let target = "/acct/cont/b?comp=metadata";
     // Refuse a value that XML cannot hold: it would make the container's listing unreadable.
     let impossible = rig.send("PUT", target, &[("x-ms-meta-a", "x\u{FFFF}")], b"").await;
@@ -205,7 +224,8 @@ async fn metadata_and_headers_are_replaced() {
     let head = rig.send("HEAD", "/acct/cont/b", &[], b"").await;
     assert_eq!((head.header("x-ms-meta-a"), head.header("x-ms-meta-b")), ("", "2"));
     assert_eq!(head.header("content-encoding"), "gzip");
-    let headers = [("x-ms-blob-content-type", "text/html"), ("x-ms-blob-content-disposition", "attachment")];
+    let headers =
+        [("x-ms-blob-content-type", "text/html"), ("x-ms-blob-content-disposition", "attachment")];
     assert_eq!(rig.send("PUT", "/acct/cont/b?comp=properties", &headers, b"").await.status, 200);
     let get = rig.get("/acct/cont/b").await;
     assert_eq!(get.header("content-type"), "text/html");
@@ -225,28 +245,46 @@ async fn metadata_and_headers_are_replaced() {
 async fn tiers_and_tags_read_back_as_written() {
     let rig = Rig::new();
     rig.create("cont").await;
-    let given =
-        [("x-ms-access-tier", "Cool"), ("x-ms-tags", "run=1&project=x%20y"), ("x-ms-meta-tags", "mine")];
+    let given = [
+        ("x-ms-access-tier", "Cool"),
+        ("x-ms-tags", "run=1&project=x%20y"),
+        ("x-ms-meta-tags", "mine"),
+    ];
     assert_eq!(rig.put("/acct/cont/b", &given, b"1").await.status, 201);
-    let tags = "<Tags><TagSet><Tag><Key>project</Key><Value>x y</Value></Tag><Tag><Key>run</Key><Value>1</Value></Tag></TagSet></Tags>";
+    let tags = "<Tags><TagSet><Tag><Key>project</Key><Value>x \
+                y</Value></Tag><Tag><Key>run</Key><Value>1</Value></Tag></TagSet></Tags>";
     assert!(rig.get("/acct/cont/b?comp=tags").await.text().ends_with(tags));
     assert_eq!(
-        rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "cold")], b"").await.status,
+        rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "cold")], b"")
+            .await
+            .status,
         200
     );
     // Replacing the metadata leaves the tier and the tags unchanged.
-    assert_eq!(rig.send("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-meta-a", "1")], b"").await.status, 200);
+    assert_eq!(
+        rig.send("PUT", "/acct/cont/b?comp=metadata", &[("x-ms-meta-a", "1")], b"").await.status,
+        200
+    );
     let head = rig.send("HEAD", "/acct/cont/b", &[], b"").await;
-    let found =
-        ["x-ms-access-tier", "x-ms-access-tier-inferred", "x-ms-tag-count", "x-ms-meta-a", "x-ms-meta-tags"];
+    let found = [
+        "x-ms-access-tier",
+        "x-ms-access-tier-inferred",
+        "x-ms-tag-count",
+        "x-ms-meta-a",
+        "x-ms-meta-tags",
+    ];
     assert_eq!(found.map(|name| head.header(name)), ["Cold", "", "2", "1", ""]);
     let list = rig.get("/acct/cont?restype=container&comp=list&include=metadata,tags").await;
-    assert_eq!((list.texts("AccessTier"), list.texts("Metadata")), (vec!["Cold"], vec!["<a>1</a>"]));
+    assert_eq!(
+        (list.texts("AccessTier"), list.texts("Metadata")),
+        (vec!["Cold"], vec!["<a>1</a>"])
+    );
     assert!(list.text().contains(tags));
     let fewer = "<Tags><TagSet><Tag><Key>run</Key><Value>2</Value></Tag></TagSet></Tags>";
     assert_eq!(rig.send("PUT", "/acct/cont/b?comp=tags", &[], fewer.as_bytes()).await.status, 204);
     assert_eq!(rig.get("/acct/cont/b?comp=tags").await.texts("Value"), ["2"]);
-    let none = rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "Tepid")], b"").await;
+    let none =
+        rig.send("PUT", "/acct/cont/b?comp=tier", &[("x-ms-access-tier", "Tepid")], b"").await;
     assert_eq!(none.outcome(), (400, "InvalidHeaderValue"));
     let old = [("if-match", "\"0x1\"")];
     assert_eq!(
@@ -270,7 +308,8 @@ async fn stage(rig: &Rig, blob: &str, n: usize, data: &[u8]) {
 }
 
 fn list(items: &[(&str, usize)]) -> String {
-    let items: String = items.iter().map(|(kind, n)| format!("<{kind}>{}</{kind}>", block(*n))).collect();
+    let items: String =
+        items.iter().map(|(kind, n)| format!("<{kind}>{}</{kind}>", block(*n))).collect();
     format!("<?xml version='1.0' encoding='utf-8'?>\n<BlockList>{items}</BlockList>")
 }
 
@@ -294,8 +333,11 @@ async fn blocks() {
 
     let target = "/acct/cont/b?comp=blocklist";
     let order = [("Latest", 2), ("Uncommitted", 0), ("Latest", 3), ("Latest", 1)];
-    let headers =
-        [("x-ms-blob-content-type", "text/csv"), ("x-ms-meta-k", "v"), ("content-type", "application/xml")];
+    let headers = [
+        ("x-ms-blob-content-type", "text/csv"),
+        ("x-ms-meta-k", "v"),
+        ("content-type", "application/xml"),
+    ];
     rig.local.disturb.store(2, Ordering::SeqCst);
     let done = rig.send("PUT", target, &headers, list(&order).as_bytes()).await;
     assert_eq!(done.status, 201, "{}", done.text());
@@ -304,10 +346,12 @@ async fn blocks() {
     assert!(get.body == expected);
     assert_eq!((get.header("content-type"), get.header("x-ms-meta-k")), ("text/csv", "v"));
     assert_eq!(get.header("content-md5"), "");
-    let middle = rig.send("GET", "/acct/cont/b", &[("x-ms-range", "bytes=3000000-4000000")], b"").await;
+    let middle =
+        rig.send("GET", "/acct/cont/b", &[("x-ms-range", "bytes=3000000-4000000")], b"").await;
     assert!(middle.body == expected[3_000_000..=4_000_000]);
 
-    // The staged blocks are used up; the committed ones are listed in content order and can be used again.
+    // The staged blocks are used up; the committed ones are listed in content order and can be used
+    // again.
     let listed = rig.get("/acct/cont/b?comp=blocklist&blocklisttype=all").await;
     assert_eq!(listed.texts("Name"), [block(2), block(0), block(3), block(1)]);
     assert_eq!(listed.texts("UncommittedBlocks"), [""]);
@@ -329,7 +373,8 @@ async fn blocks() {
     assert_eq!(emptied.status, 201);
     assert_eq!(rig.get("/acct/cont/b").await.body, b"");
     for id in ["", "a", "%21%21", &"QUFB".repeat(30)] {
-        let bad = rig.send("PUT", &format!("/acct/cont/b?comp=block&blockid={id}"), &[], b"x").await;
+        let bad =
+            rig.send("PUT", &format!("/acct/cont/b?comp=block&blockid={id}"), &[], b"x").await;
         assert_eq!(bad.status, 400, "{id}");
     }
     assert_eq!(rig.get("/acct/cont/none?comp=blocklist").await.outcome(), (404, "BlobNotFound"));
@@ -346,8 +391,9 @@ async fn a_commit_that_is_always_disturbed_gives_up() {
     rig.create("cont").await;
     stage(&rig, "b", 1, b"x").await;
     rig.local.disturb.store(100, Ordering::SeqCst);
-    let refused =
-        rig.send("PUT", "/acct/cont/b?comp=blocklist", &[], list(&[("Latest", 1)]).as_bytes()).await;
+    let refused = rig
+        .send("PUT", "/acct/cont/b?comp=blocklist", &[], list(&[("Latest", 1)]).as_bytes())
+        .await;
     assert_eq!(refused.outcome(), (503, "ServerBusy"));
 }
 
@@ -387,7 +433,8 @@ async fn odd_names_round_trip() {
     );
     // A space in a prefix may be encoded as `+` or as `%20`.
     for prefix in ["a+b.", "a%20b."] {
-        let listed = rig.get(&format!("/acct/cont?restype=container&comp=list&prefix={prefix}")).await;
+        let listed =
+            rig.get(&format!("/acct/cont?restype=container&comp=list&prefix={prefix}")).await;
         assert_eq!(listed.texts("Name"), ["a b.txt"], "{prefix}");
     }
     // Use a name with a control character, which XML cannot hold.
@@ -423,8 +470,11 @@ async fn announced_lengths_are_bounded_before_anything_is_read() {
     let length = (5_000_u64 * 1024 * 1024 + 1).to_string();
     let date = rig.now().to_http_date();
     let query = super::signatures::sas(&rig, "w");
-    let headers =
-        [("x-ms-blob-type", "BlockBlob"), ("content-length", length.as_str()), ("x-ms-date", &date)];
+    let headers = [
+        ("x-ms-blob-type", "BlockBlob"),
+        ("content-length", length.as_str()),
+        ("x-ms-date", &date),
+    ];
     let refused = rig.send_raw("PUT", &format!("/acct/cont/b?{query}"), &headers, b"").await;
     assert_eq!(refused.outcome(), (413, "RequestBodyTooLarge"));
 }
@@ -437,18 +487,26 @@ async fn checksums_of_bodies_and_ranges() {
     let given = [("x-ms-content-crc64", crc64.as_str())];
     let answer = rig.put("/acct/cont/b", &given, b"123456789").await;
     assert_eq!((answer.status, answer.header("x-ms-content-crc64")), (201, crc64.as_str()));
-    assert_eq!(rig.put("/acct/cont/b", &given, b"123456780").await.outcome(), (400, "Crc64Mismatch"));
+    assert_eq!(
+        rig.put("/acct/cont/b", &given, b"123456780").await.outcome(),
+        (400, "Crc64Mismatch")
+    );
     let block = "/acct/cont/b?comp=block&blockid=QQ%3D%3D";
     assert_eq!(rig.send("PUT", block, &given, b"12345678").await.outcome(), (400, "Crc64Mismatch"));
     assert_eq!(rig.send("PUT", block, &given, b"123456789").await.status, 201);
-    let both = [("x-ms-content-crc64", crc64.as_str()), ("content-md5", "JfnnlDI7RTiF9RgfG2JNCw==")];
-    assert_eq!(rig.put("/acct/cont/b", &both, b"123456789").await.outcome(), (400, "InvalidHeaderValue"));
+    let both =
+        [("x-ms-content-crc64", crc64.as_str()), ("content-md5", "JfnnlDI7RTiF9RgfG2JNCw==")];
+    assert_eq!(
+        rig.put("/acct/cont/b", &both, b"123456789").await.outcome(),
+        (400, "InvalidHeaderValue")
+    );
     for bad in ["", "AAAA", "no base64"] {
         let answer = rig.put("/acct/cont/b", &[("x-ms-content-crc64", bad)], b"123456789").await;
         assert_eq!(answer.status, if bad.is_empty() { 201 } else { 400 }, "{bad}");
     }
     let ask = async |range: &str, sum: &str| {
-        let target = rig.send("GET", "/acct/cont/b", &[("x-ms-range", range), (sum, "true")], b"").await;
+        let target =
+            rig.send("GET", "/acct/cont/b", &[("x-ms-range", range), (sum, "true")], b"").await;
         (
             target.status,
             target.header("content-md5").to_owned(),
@@ -458,7 +516,10 @@ async fn checksums_of_bodies_and_ranges() {
     let md5 = "x-ms-range-get-content-md5";
     let crc = "x-ms-range-get-content-crc64";
     // The MD5 of `345`, not of the blob.
-    assert_eq!(ask("bytes=2-4", md5).await, (206, "2B+cG+LgiWS/nySxXw5JAA==".to_owned(), String::new()));
+    assert_eq!(
+        ask("bytes=2-4", md5).await,
+        (206, "2B+cG+LgiWS/nySxXw5JAA==".to_owned(), String::new())
+    );
     assert_eq!(ask("bytes=0-8", crc).await, (206, String::new(), crc64.clone()));
     let long = vec![7; 5_000_000];
     rig.put("/acct/cont/b", &[], &long).await;
@@ -486,23 +547,31 @@ async fn structured_bodies_both_ways() {
     for (range, expected) in
         [("", &content[..]), ("bytes=10-19", &content[10..20]), ("bytes=1-", &content[1..])]
     {
-        let answer = rig.send("GET", "/acct/cont/b", &[(HEADER, VALUE), ("x-ms-range", range)], b"").await;
+        let answer =
+            rig.send("GET", "/acct/cont/b", &[(HEADER, VALUE), ("x-ms-range", range)], b"").await;
         assert_eq!(answer.header(LENGTH_HEADER), expected.len().to_string());
         let mut decoder = Decoder::default();
         let found = decoder.push(answer.body.into()).unwrap().concat();
         decoder.end().unwrap();
         assert!(found == expected);
     }
-    let both = [(HEADER, VALUE), ("x-ms-range", "bytes=0-9"), ("x-ms-range-get-content-md5", "true")];
+    let both =
+        [(HEADER, VALUE), ("x-ms-range", "bytes=0-9"), ("x-ms-range-get-content-md5", "true")];
     let both = rig.send("GET", "/acct/cont/b", &both, b"").await;
     assert_eq!((both.outcome(), both.header(HEADER)), ((400, "InvalidHeaderValue"), ""));
     let longer = [(HEADER, VALUE), (LENGTH_HEADER, "5000001")];
-    assert_eq!(rig.put("/acct/cont/c", &longer, &encode(&content)).await.outcome(), (400, "IncompleteBody"));
+    assert_eq!(
+        rig.put("/acct/cont/c", &longer, &encode(&content)).await.outcome(),
+        (400, "IncompleteBody")
+    );
     let mut damaged = encode(&content);
     damaged[1_000_000] ^= 1;
     let block = "/acct/cont/b?comp=block&blockid=QQ%3D%3D";
     assert_eq!(rig.send("PUT", block, &headers, &damaged).await.outcome(), (400, "Crc64Mismatch"));
-    assert_eq!(rig.put("/acct/cont/b", &headers, b"not structured").await.outcome(), (400, "InvalidInput"));
+    assert_eq!(
+        rig.put("/acct/cont/b", &headers, b"not structured").await.outcome(),
+        (400, "InvalidInput")
+    );
     let other = [(HEADER, "XSM/2.0"), (LENGTH_HEADER, "1")];
     assert_eq!(rig.put("/acct/cont/b", &other, b"x").await.outcome(), (400, "InvalidHeaderValue"));
     rig.put("/acct/cont/empty", &[(HEADER, VALUE), (LENGTH_HEADER, "0")], &encode(b"")).await;

@@ -6,16 +6,22 @@ const ACL: &str = "/acct/cont?restype=container&comp=acl";
 
 fn identifiers(policies: &[(&str, &str)]) -> String {
     let one = |(id, policy): &(&str, &str)| {
-        format!("<SignedIdentifier><Id>{id}</Id><AccessPolicy>{policy}</AccessPolicy></SignedIdentifier>")
+        format!(
+            "<SignedIdentifier><Id>{id}</Id><AccessPolicy>{policy}</AccessPolicy></\
+             SignedIdentifier>"
+        )
     };
     let all: String = policies.iter().map(one).collect();
-    format!("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<SignedIdentifiers>{all}</SignedIdentifiers>")
+    format!(
+        "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<SignedIdentifiers>{all}</SignedIdentifiers>"
+    )
 }
 
 /// Builds a container signature that names `policy` and also sets the given permissions and expiry.
 fn by_policy(policy: &str, permissions: &str, expiry: &str) -> String {
-    let text =
-        format!("{permissions}\n\n{expiry}\n/blob/acct/cont\n{policy}\n\n\n2021-12-02\nc\n\n\n\n\n\n\n");
+    let text = format!(
+        "{permissions}\n\n{expiry}\n/blob/acct/cont\n{policy}\n\n\n2021-12-02\nc\n\n\n\n\n\n\n"
+    );
     let encode = |text: &str| {
         percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
     };
@@ -41,8 +47,9 @@ async fn a_signature_is_good_as_long_as_its_policy() {
     assert_eq!(found.texts("Id"), ["full", "until", "empty"]);
     assert_eq!(found.texts("Permission"), ["r"]);
     assert_eq!(found.texts("Expiry").len(), 2);
-    let read =
-        async |query: &str| rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await.outcome().0;
+    let read = async |query: &str| {
+        rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await.outcome().0
+    };
     let table = [
         (("full", "", ""), 200),
         // A signature must not repeat a field that its policy sets.
@@ -74,7 +81,8 @@ async fn policies_that_make_no_sense() {
     let rig = Rig::new();
     rig.create("cont").await;
     let many: Vec<(String, String)> = (0..6).map(|n| (n.to_string(), String::new())).collect();
-    let many: Vec<(&str, &str)> = many.iter().map(|(id, policy)| (id.as_str(), policy.as_str())).collect();
+    let many: Vec<(&str, &str)> =
+        many.iter().map(|(id, policy)| (id.as_str(), policy.as_str())).collect();
     let long = "x".repeat(65);
     let cases = [
         identifiers(&many),

@@ -102,12 +102,16 @@ impl Backend for Local {
         let mut batch = Batch::default();
         let mut blobs = self.blobs.lock();
         if matches!(action, BlobAction::Put { composed: Some(_), .. } | BlobAction::Append { .. })
-            && self.disturb.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok()
+            && self
+                .disturb
+                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+                .is_ok()
         {
             return Ok(Err(crate::state::RefusalCode::Fenced.into()));
         }
         let reply = blobs.apply(Stamp { index: 1, now }, account, &action, &mut batch);
-        match self.unanswered.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)) {
+        match self.unanswered.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+        {
             Ok(_) => Err(Unavailable::NoQuorum),
             Err(_) => Ok(reply),
         }
@@ -189,7 +193,13 @@ impl Rig {
     }
 
     /// Signs with the account's key and sends. `target` is path and query.
-    pub async fn send(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    pub async fn send(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Answer {
         let date = self.now().to_http_date();
         let length = body.len().to_string();
         let mut all: Vec<(&str, &str)> =
@@ -222,7 +232,8 @@ impl Rig {
         let response: ServiceResponse = test::call_service(&app, request.to_request()).await;
         let status: StatusCode = response.status();
         let headers = response.headers().clone();
-        let body = to_bytes(response.into_body()).await.map(|bytes| bytes.to_vec()).unwrap_or_default();
+        let body =
+            to_bytes(response.into_body()).await.map(|bytes| bytes.to_vec()).unwrap_or_default();
         Answer { status: status.as_u16(), headers, body }
     }
 
@@ -248,15 +259,20 @@ pub fn hmac(key: &[u8], text: &str) -> String {
     STANDARD.encode(mac.finalize().into_bytes())
 }
 
-/// A simple implementation of `blob-wire.md` §3, valid for header names that sort the same in byte order and in .NET order.
+/// A simple implementation of `blob-wire.md` §3, valid for header names that sort the same in byte
+/// order and in .NET order.
 pub fn shared_key(method: &str, target: &str, headers: &[(&str, &str)]) -> String {
     let get = |name: &str| headers.iter().find(|(n, _)| *n == name).map_or("", |(_, v)| v);
     let length = Some(get("content-length")).filter(|l| *l != "0").unwrap_or("");
-    let mut lines = vec![method.to_owned(), get("content-encoding").into(), get("content-language").into()];
+    let mut lines =
+        vec![method.to_owned(), get("content-encoding").into(), get("content-language").into()];
     lines.extend(
-        [length, get("content-md5"), get("content-type"), "", get("if-modified-since")].map(String::from),
+        [length, get("content-md5"), get("content-type"), "", get("if-modified-since")]
+            .map(String::from),
     );
-    lines.extend(["if-match", "if-none-match", "if-unmodified-since", "range"].map(|name| get(name).into()));
+    lines.extend(
+        ["if-match", "if-none-match", "if-unmodified-since", "range"].map(|name| get(name).into()),
+    );
     let mut ms: Vec<_> = headers.iter().filter(|(name, _)| name.starts_with("x-ms-")).collect();
     ms.sort();
     lines.extend(ms.iter().map(|(name, value)| format!("{name}:{}", value.trim())));
@@ -267,7 +283,10 @@ pub fn shared_key(method: &str, target: &str, headers: &[(&str, &str)]) -> Strin
         .filter(|pair| !pair.is_empty())
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
         .map(|(n, v)| {
-            (n.to_lowercase(), percent_encoding::percent_decode_str(v).decode_utf8().unwrap().into_owned())
+            (
+                n.to_lowercase(),
+                percent_encoding::percent_decode_str(v).decode_utf8().unwrap().into_owned(),
+            )
         })
         .collect();
     pairs.sort();

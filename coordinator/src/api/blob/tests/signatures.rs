@@ -6,8 +6,14 @@ use lote_shared::model::Timestamp;
 
 pub fn sas(rig: &Rig, permissions: &str) -> String {
     let expiry = Timestamp(rig.now().0 + 60_000);
-    let container =
-        ContainerSas { account: "acct", key: KEY, container: "cont", permissions, expiry, protocol: None };
+    let container = ContainerSas {
+        account: "acct",
+        key: KEY,
+        container: "cont",
+        permissions,
+        expiry,
+        protocol: None,
+    };
     sign_container(&container)
 }
 
@@ -26,7 +32,8 @@ async fn a_container_signature_allows_what_it_says() {
     rig.put("/acct/cont/c", &[], b"data").await;
     let denied = (403, "AuthorizationPermissionMismatch");
     let table = [
-        // Columns: permission letters, and the statuses of read, overwrite, create, stage, commit over a blob, delete, list, metadata.
+        // Columns: permission letters, and the statuses of read, overwrite, create, stage, commit
+        // over a blob, delete, list, metadata.
         ("r", [200, 403, 403, 403, 403, 403, 403, 403]),
         ("l", [403, 403, 403, 403, 403, 403, 200, 403]),
         ("c", [403, 403, 201, 201, 403, 403, 403, 403]),
@@ -41,11 +48,22 @@ async fn a_container_signature_allows_what_it_says() {
             rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await,
             rig.send_raw("PUT", &format!("/acct/cont/b?{query}"), &BLOCK_BLOB, b"x").await,
             rig.send_raw("PUT", &format!("/acct/cont/new?{query}"), &BLOCK_BLOB, b"x").await,
-            rig.send_raw("PUT", &format!("/acct/cont/s?comp=block&blockid=QQ%3D%3D&{query}"), &[], b"x")
-                .await,
+            rig.send_raw(
+                "PUT",
+                &format!("/acct/cont/s?comp=block&blockid=QQ%3D%3D&{query}"),
+                &[],
+                b"x",
+            )
+            .await,
             rig.send_raw("PUT", &format!("/acct/cont/b?comp=blocklist&{query}"), &[], list).await,
             rig.send_raw("DELETE", &format!("/acct/cont/b?{query}"), &[], b"").await,
-            rig.send_raw("GET", &format!("/acct/cont?restype=container&comp=list&{query}"), &[], b"").await,
+            rig.send_raw(
+                "GET",
+                &format!("/acct/cont?restype=container&comp=list&{query}"),
+                &[],
+                b"",
+            )
+            .await,
             rig.send_raw("PUT", &format!("/acct/cont/c?comp=metadata&{query}"), &[], b"").await,
         ];
         for (index, answer) in found.iter().enumerate() {
@@ -63,8 +81,9 @@ async fn a_container_signature_allows_what_it_says() {
         rig.send("DELETE", "/acct/cont/new", &[], b"").await;
     }
     let query = sas(&rig, "racwdl");
-    let other =
-        rig.send_raw("GET", &format!("/acct/other?restype=container&comp=list&{query}"), &[], b"").await;
+    let other = rig
+        .send_raw("GET", &format!("/acct/other?restype=container&comp=list&{query}"), &[], b"")
+        .await;
     assert_eq!(other.outcome(), (403, "AuthenticationFailed"));
     for (method, target) in [
         ("PUT", "cont?restype=container"),
@@ -87,7 +106,8 @@ async fn a_signature_shows_tags_only_with_the_permission() {
     let rig = Rig::new();
     rig.create("cont").await;
     rig.put("/acct/cont/b", &[("x-ms-tags", "patient=anna")], b"data").await;
-    for (letters, shown, read, copied) in [("rl", &[][..], 403, 403), ("rlt", &["anna"], 200, 202)] {
+    for (letters, shown, read, copied) in [("rl", &[][..], 403, 403), ("rlt", &["anna"], 200, 202)]
+    {
         let query = sas(&rig, letters);
         let list = format!("/acct/cont?restype=container&comp=list&include=tags&{query}");
         let listed = rig.send_raw("GET", &list, &[], b"").await;
@@ -96,8 +116,16 @@ async fn a_signature_shows_tags_only_with_the_permission() {
         let guessed = rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &guess, b"").await;
         assert_eq!(guessed.status, read, "{letters}");
         let source = format!("http://here/acct/cont/b?{query}");
-        let copy = [("host", "here"), ("x-ms-copy-source", &source), ("x-ms-copy-source-tag-option", "COPY")];
-        assert_eq!(rig.send("PUT", "/acct/cont/copy", &copy, b"").await.status, copied, "{letters}");
+        let copy = [
+            ("host", "here"),
+            ("x-ms-copy-source", &source),
+            ("x-ms-copy-source-tag-option", "COPY"),
+        ];
+        assert_eq!(
+            rig.send("PUT", "/acct/cont/copy", &copy, b"").await.status,
+            copied,
+            "{letters}"
+        );
         rig.send("DELETE", "/acct/cont/copy", &[], b"").await;
     }
 }
@@ -126,15 +154,18 @@ async fn a_blob_signature_with_an_odd_name_and_overrides() {
         "text/html",
     ];
     let signature = encode(&hmac(KEY, &lines.join("\n")));
-    let query = format!("sv=2021-12-02&sr=b&sp=r&se=2030-01-01&rscd=inline&rsct=text%2Fhtml&sig={signature}");
+    let query = format!(
+        "sv=2021-12-02&sr=b&sp=r&se=2030-01-01&rscd=inline&rsct=text%2Fhtml&sig={signature}"
+    );
     for path in ["dir%2Fa%20+%25.txt", "dir/a%20%2B%25.txt"] {
         let get = rig.send_raw("GET", &format!("/acct/cont/{path}?{query}"), &[], b"").await;
         assert_eq!((get.status, get.body.as_slice()), (200, b"data".as_slice()), "{}", get.text());
         assert_eq!(get.header("content-type"), "text/html");
         assert_eq!(get.header("content-disposition"), "inline");
     }
-    let list =
-        rig.send_raw("GET", &format!("/acct/cont?restype=container&comp=list&{query}"), &[], b"").await;
+    let list = rig
+        .send_raw("GET", &format!("/acct/cont?restype=container&comp=list&{query}"), &[], b"")
+        .await;
     assert_eq!(list.outcome(), (403, "AuthorizationResourceTypeMismatch"));
 }
 
@@ -147,11 +178,13 @@ async fn an_account_signature() {
     let query = format!("sv=2021-12-02&ss=b&srt=sc&sp=rwlc&se=2030-01-01&sig={signature}");
     let list = rig.send_raw("GET", &format!("/acct/?comp=list&{query}"), &[], b"").await;
     assert_eq!(list.texts("Name"), ["cont"]);
-    let create = rig.send_raw("PUT", &format!("/acct/made?restype=container&{query}"), &[], b"").await;
+    let create =
+        rig.send_raw("PUT", &format!("/acct/made?restype=container&{query}"), &[], b"").await;
     assert_eq!(create.status, 201);
     let get = rig.send_raw("GET", &format!("/acct/cont/b?{query}"), &[], b"").await;
     assert_eq!(get.outcome(), (403, "AuthorizationResourceTypeMismatch"));
-    let delete = rig.send_raw("DELETE", &format!("/acct/made?restype=container&{query}"), &[], b"").await;
+    let delete =
+        rig.send_raw("DELETE", &format!("/acct/made?restype=container&{query}"), &[], b"").await;
     assert_eq!(delete.outcome(), (403, "AuthorizationPermissionMismatch"));
 }
 
@@ -173,15 +206,24 @@ async fn bad_credentials() {
     rig.create("cont").await;
     let query = sas(&rig, "l");
     let host = [("host", "acct.blob.example.org")];
-    let list = rig.send_raw("GET", &format!("/cont?restype=container&comp=list&{query}"), &host, b"").await;
+    let list = rig
+        .send_raw("GET", &format!("/cont?restype=container&comp=list&{query}"), &host, b"")
+        .await;
     assert_eq!(list.status, 200, "{}", list.text());
     assert!(list.text().contains("ServiceEndpoint=\"http://acct.blob.example.org/\""));
-    let default = rig.send_raw("GET", &format!("/cont?restype=container&comp=list&{query}"), &[], b"").await;
+    let default =
+        rig.send_raw("GET", &format!("/cont?restype=container&comp=list&{query}"), &[], b"").await;
     assert_eq!(default.status, 200);
 }
 
 /// Status and code of a request with a bearer token.
-async fn with_token(rig: &Rig, token: &str, method: &str, target: &str, body: &[u8]) -> (u16, String) {
+async fn with_token(
+    rig: &Rig,
+    token: &str,
+    method: &str,
+    target: &str,
+    body: &[u8],
+) -> (u16, String) {
     let authorization = format!("Bearer {token}");
     let headers = [("authorization", authorization.as_str()), ("x-ms-blob-type", "BlockBlob")];
     let answer = rig.send_raw(method, target, &headers, body).await;
@@ -197,7 +239,8 @@ async fn tokens_are_good_for_what_they_say() {
         rig.put(&format!("/acct/{container}/b"), &[], b"data").await;
     }
     let table = [
-        // Columns: token, container, and the statuses of read, write, list, get container properties, create container.
+        // Columns: token, container, and the statuses of read, write, list, get container
+        // properties, create container.
         ("all", "other", [200, 201, 200, 200, 201]),
         ("read", "other", [200, 403, 200, 200, 403]),
         ("task", "input", [200, 403, 200, 200, 403]),
@@ -215,7 +258,11 @@ async fn tokens_are_good_for_what_they_say() {
             with_token(&rig, token, "GET", &of_container, b"").await,
             with_token(&rig, token, "PUT", "/new?restype=container", b"").await,
         ];
-        assert_eq!(found.clone().map(|(status, _)| status), expected, "{token} {container}: {found:?}");
+        assert_eq!(
+            found.clone().map(|(status, _)| status),
+            expected,
+            "{token} {container}: {found:?}"
+        );
     }
 }
 
@@ -237,7 +284,11 @@ async fn a_token_finds_blobs_by_tags_only_where_it_may_read() {
         let target = format!("{place}comp=blobs&where=kind%3D'frame'");
         let authorization = format!("Bearer {token}");
         let answer = rig.send_raw("GET", &target, &[("authorization", &authorization)], b"").await;
-        assert_eq!((answer.status, &answer.texts("ContainerName")[..]), (status, found), "{token} {place}");
+        assert_eq!(
+            (answer.status, &answer.texts("ContainerName")[..]),
+            (status, found),
+            "{token} {place}"
+        );
     }
 }
 
@@ -250,10 +301,12 @@ async fn who_has_a_token_can_sign_urls() {
     let expiry = Timestamp(rig.now().0 / 1000 * 1000 + 60_000);
     let body = format!("<KeyInfo><Start></Start><Expiry>{expiry}</Expiry></KeyInfo>");
     assert_eq!(with_token(&rig, "read", "POST", target, body.as_bytes()).await.0, 403);
-    let answer = rig.send_raw("POST", target, &[("authorization", "Bearer all")], body.as_bytes()).await;
+    let answer =
+        rig.send_raw("POST", target, &[("authorization", "Bearer all")], body.as_bytes()).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     let part = |name: &str| answer.texts(name)[0].to_owned();
-    let of_key = ["SignedOid", "SignedTid", "SignedStart", "SignedExpiry", "SignedService", "SignedVersion"];
+    let of_key =
+        ["SignedOid", "SignedTid", "SignedStart", "SignedExpiry", "SignedService", "SignedVersion"];
     let of_key = of_key.map(part);
     let secret = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, part("Value")).unwrap();
     let sign = |of_key: &[String; 6]| {
@@ -262,8 +315,11 @@ async fn who_has_a_token_can_sign_urls() {
             of_key.join("\n")
         );
         let names = ["skoid", "sktid", "skt", "ske", "sks", "skv"];
-        let parts: String =
-            names.iter().zip(of_key).map(|(name, part)| format!("&{name}={}", encode(part))).collect();
+        let parts: String = names
+            .iter()
+            .zip(of_key)
+            .map(|(name, part)| format!("&{name}={}", encode(part)))
+            .collect();
         let time = encode(&expiry.to_string());
         let signature = encode(&hmac(&secret, &signed));
         format!("/acct/cont/b?sp=r&se={time}&sv=2022-11-02&sr=b{parts}&sig={signature}")

@@ -8,7 +8,8 @@ use lote_shared::spec::ClusterHold;
 /// How many jobs a sentence names.
 const NAMED_MAX: usize = 10;
 
-/// Returns one sentence for each kind of hold, about the jobs of the accounts that the viewer `sees`.
+/// Returns one sentence for each kind of hold, about the jobs of the accounts that the viewer
+/// `sees`.
 pub(super) fn sentences(cluster: &Cluster, sees: impl Fn(AccountId) -> bool) -> Vec<String> {
     let held = cluster.jobs_held_by_cluster().filter(|job| sees(job.account));
     let (restored, failed): (Vec<_>, Vec<_>) = held.partition(|job| job.is_held_after_restore());
@@ -21,9 +22,11 @@ pub(super) fn sentences(cluster: &Cluster, sees: impl Fn(AccountId) -> bool) -> 
         ));
     }
     if !failed.is_empty() {
-        let example = failed.iter().find_map(|job| prolog_failure(cluster, job)).unwrap_or_default();
+        let example =
+            failed.iter().find_map(|job| prolog_failure(cluster, job)).unwrap_or_default();
         sentences.push(format!(
-            "{} held, as the prolog failed on two machines{example} (`lote job release` after the repair)",
+            "{} held, as the prolog failed on two machines{example} (`lote job release` after the \
+             repair)",
             subject(&failed)
         ));
     }
@@ -39,7 +42,8 @@ fn prolog_failure(cluster: &Cluster, job: &JobRecord) -> Option<String> {
 
 /// `job 1 is`, or `jobs 1, 2 are`.
 fn subject(jobs: &[&JobRecord]) -> String {
-    let numbers = jobs.iter().take(NAMED_MAX).map(|job| job.key.to_string()).collect::<Vec<_>>().join(", ");
+    let numbers =
+        jobs.iter().take(NAMED_MAX).map(|job| job.key.to_string()).collect::<Vec<_>>().join(", ");
     match jobs.len() {
         1 => format!("job {numbers} is"),
         count if count <= NAMED_MAX => format!("jobs {numbers} are"),

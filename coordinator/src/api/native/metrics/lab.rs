@@ -1,4 +1,5 @@
-//! The gauges about machines, the queue, results and backups. Each scrape computes them again, so no series outlives its subject.
+//! The gauges about machines, the queue, results and backups. Each scrape computes them again, so
+//! no series outlives its subject.
 
 use super::{gauge_value, register};
 use crate::api::native::status::host_state;
@@ -19,7 +20,9 @@ struct HostLabels {
 impl HostLabels {
     fn new(host: &HostRecord, state: &'static str) -> HostLabels {
         // A worker chooses its name, which must not break the format.
-        let name = host.name.replace(|letter: char| letter.is_control() || matches!(letter, '"' | '\\'), "_");
+        let name = host
+            .name
+            .replace(|letter: char| letter.is_control() || matches!(letter, '"' | '\\'), "_");
         HostLabels { host: host.key.0, name, state }
     }
 }
@@ -30,7 +33,8 @@ pub(super) fn gauges(cluster: &Cluster, now: Timestamp) -> Registry {
     add_gpus(&mut registry, cluster);
     add_queue(&mut registry, cluster, now);
 
-    let undelivered = cluster.accounts().flat_map(|(account, _)| cluster.jobs_with_waiting_results(account));
+    let undelivered =
+        cluster.accounts().flat_map(|(account, _)| cluster.jobs_with_waiting_results(account));
     add(
         &mut registry,
         "jobs_with_undelivered_results",
@@ -63,7 +67,8 @@ fn add_hosts(registry: &mut Registry, cluster: &Cluster) {
 fn add_gpus(registry: &mut Registry, cluster: &Cluster) {
     let gpus: Family<HostLabels, Gauge> =
         register(registry, "host_gpus", "The GPUs of each machine by state");
-    let takes_tasks = |host: &HostRecord| host.state == HostState::Joined && !cluster.is_draining(host.key);
+    let takes_tasks =
+        |host: &HostRecord| host.state == HostState::Joined && !cluster.is_draining(host.key);
 
     // Workers on one machine offer the same GPUs, so only one of them counts.
     for workers in cluster.hosts_by_machine() {
@@ -71,9 +76,12 @@ fn add_gpus(registry: &mut Registry, cluster: &Cluster) {
         let largest = sized.rev().max_by_key(|(host, (has, _))| (has.gpus, takes_tasks(host)));
         let Some((host, (has, free))) = largest else { continue };
 
-        let troubles =
-            cluster.host_condition(host.key).into_iter().flat_map(|condition| &condition.gpu_troubles);
-        let lost = gauge_value(troubles.filter(|(_, trouble)| *trouble == GpuTrouble::Lost).count());
+        let troubles = cluster
+            .host_condition(host.key)
+            .into_iter()
+            .flat_map(|condition| &condition.gpu_troubles);
+        let lost =
+            gauge_value(troubles.filter(|(_, trouble)| *trouble == GpuTrouble::Lost).count());
         if has.gpus == 0 && lost == 0 {
             continue;
         }
@@ -101,8 +109,18 @@ fn add_queue(registry: &mut Registry, cluster: &Cluster, now: Timestamp) {
 
     let longest_s = waits_s.iter().copied().max().unwrap_or(0);
     let mean_s = waits_s.iter().sum::<u64>().checked_div(waits_s.len() as u64).unwrap_or(0);
-    add(registry, "waiting_jobs", "Jobs with a task that waits only for room or a limit", waits_s.len());
-    add(registry, "longest_wait_seconds", "The longest time that a waiting job has waited", longest_s);
+    add(
+        registry,
+        "waiting_jobs",
+        "Jobs with a task that waits only for room or a limit",
+        waits_s.len(),
+    );
+    add(
+        registry,
+        "longest_wait_seconds",
+        "The longest time that a waiting job has waited",
+        longest_s,
+    );
     add(registry, "mean_wait_seconds", "The mean time that the waiting jobs have waited", mean_s);
 }
 

@@ -33,15 +33,22 @@ pub(super) async fn cancel(
     }
 }
 
-async fn cancel_all(caller: &Caller, request: Cancellation, api: &BatchApi) -> Result<Cancelled, Error> {
+async fn cancel_all(
+    caller: &Caller,
+    request: Cancellation,
+    api: &BatchApi,
+) -> Result<Cancelled, Error> {
     let Cancellation { filter, after } = request;
     let filter = JobFilter { open: true, since: 0, ..filter };
-    if filter == (JobFilter { open: true, with_unowned: filter.with_unowned, ..JobFilter::default() }) {
+    if filter
+        == (JobFilter { open: true, with_unowned: filter.with_unowned, ..JobFilter::default() })
+    {
         let why = "The filter has no condition; name jobs, users, names, pools or states.";
         return Err(Error::new(Code::InvalidRequestBody).because(why));
     }
     api.engine.linearize().await?;
-    // Refuse the number of a single array task: it would select the whole array and cancel the other tasks too.
+    // Refuse the number of a single array task: it would select the whole array and cancel the
+    // other tasks too.
     let is_of_task = |number: &&u64| {
         ELEMENT_NUMBERS.contains(*number)
             && api
@@ -53,8 +60,10 @@ async fn cancel_all(caller: &Caller, request: Cancellation, api: &BatchApi) -> R
         return Err(Error::new(Code::InvalidRequestBody)
             .because(format!("{number} is the number of a task; name its job, or end the task.")));
     }
-    let (found, has_more) = search::find(&api.engine, caller, &filter, after.as_ref(), JOBS_MAX).await;
-    let mut answer = Cancelled { next: found.last().filter(|_| has_more).cloned(), ..Cancelled::default() };
+    let (found, has_more) =
+        search::find(&api.engine, caller, &filter, after.as_ref(), JOBS_MAX).await;
+    let mut answer =
+        Cancelled { next: found.last().filter(|_| has_more).cloned(), ..Cancelled::default() };
     let calls = stream::iter(found).map(|place| cancel_one(caller, JobKey(place.job), api));
     let mut outcomes = calls.buffered(PROPOSALS_AT_ONCE);
     while let Some(outcome) = outcomes.next().await {
@@ -84,11 +93,17 @@ enum Outcome {
 /// Cancels one job. Returns an error only if the cluster cannot accept commands.
 async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outcome, Error> {
     let judged = api.engine.read(|cluster| {
-        let job =
-            cluster.job(key).map(|job| cluster.current_run(job)).filter(|job| is_queued(cluster, job))?;
+        let job = cluster
+            .job(key)
+            .map(|job| cluster.current_run(job))
+            .filter(|job| is_queued(cluster, job))?;
         let subject = AccessProperties::of_job(cluster, caller.account, job.id.as_str())?;
-        let allowed =
-            access::check(&caller.who(cluster), Right::Change, Thing::Job(job.id.as_str()), &subject);
+        let allowed = access::check(
+            &caller.who(cluster),
+            Right::Change,
+            Thing::Job(job.id.as_str()),
+            &subject,
+        );
         Some(allowed.map(|()| job.id.clone()))
     });
     let job = match judged {
@@ -96,10 +111,13 @@ async fn cancel_one(caller: &Caller, key: JobKey, api: &BatchApi) -> Result<Outc
         Some(Err(error)) => return Ok(Outcome::Refused(error)),
         None => return Ok(Outcome::WasOver),
     };
-    let action = Action::JobTerminate { job, condition: Condition::default(), reason: None, force: false };
+    let action =
+        Action::JobTerminate { job, condition: Condition::default(), reason: None, force: false };
     Ok(match api.engine.propose(caller.account, action).await? {
         Ok(_) => Outcome::Cancelled,
-        Err(_) if !api.engine.read(|cluster| cluster.job(key).is_some_and(is_open)) => Outcome::WasOver,
+        Err(_) if !api.engine.read(|cluster| cluster.job(key).is_some_and(is_open)) => {
+            Outcome::WasOver
+        }
         Err(refusal) => Outcome::Refused(refusal.into()),
     })
 }
@@ -108,12 +126,17 @@ fn is_open(job: &JobRecord) -> bool {
     !matches!(job.state, JobState::Terminating | JobState::Completed | JobState::Deleting)
 }
 
-/// Whether `squeue` lists the job; a filter must not cancel a job that its user cannot see. `squeue` omits a job that stays open after its
-/// only task or its array has ended.
+/// Whether `squeue` lists the job; a filter must not cancel a job that its user cannot see.
+/// `squeue` omits a job that stays open after its only task or its array has ended.
 fn is_queued(cluster: &Cluster, job: &JobRecord) -> bool {
     let counts = cluster.task_counts(job);
-    let has_named_tasks =
-        || cluster.tasks_of(job.key, None).take(LOOKED_AT_MAX).any(|task| super::number_of(task).is_none());
+    let has_named_tasks = || {
+        cluster
+            .tasks_of(job.key, None)
+            .take(LOOKED_AT_MAX)
+            .any(|task| super::number_of(task).is_none())
+    };
     let ended = counts.succeeded + counts.failed;
-    is_open(job) && (counts.active + counts.running > 0 || ended == 0 || (ended > 1 && has_named_tasks()))
+    is_open(job)
+        && (counts.active + counts.running > 0 || ended == 0 || (ended > 1 && has_named_tasks()))
 }

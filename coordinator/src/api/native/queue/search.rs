@@ -1,7 +1,7 @@
 //! Finds the jobs that a filter selects, a page at a time, through the state's indexes.
 //!
-//! An index lists unfinished jobs first, then ended jobs from the latest. A job that ends during a search therefore moves to a place that
-//! the search has yet to reach, and is not missed.
+//! An index lists unfinished jobs first, then ended jobs from the latest. A job that ends during a
+//! search therefore moves to a place that the search has yet to reach, and is not missed.
 
 use crate::api::batch::Caller;
 use crate::api::native::jobs::standing;
@@ -14,7 +14,8 @@ use std::ops::ControlFlow;
 /// Number of job numbers looked up per hold of the state's lock.
 const NUMBERS_AT_ONCE: usize = 1_000;
 
-/// Returns the search positions of up to `most` jobs that follow `after`, and whether more jobs follow.
+/// Returns the search positions of up to `most` jobs that follow `after`, and whether more jobs
+/// follow.
 pub(super) async fn find(
     engine: &Engine,
     caller: &Caller,
@@ -42,11 +43,15 @@ async fn by_list(
     let mut keys = Vec::new();
     for numbers in filter.numbers.chunks(NUMBERS_AT_ONCE) {
         engine.read(|cluster| {
-            keys.extend(numbers.iter().filter_map(|number| Some(cluster.job_by_slurm_number(*number)?.0)))
+            keys.extend(
+                numbers.iter().filter_map(|number| Some(cluster.job_by_slurm_number(*number)?.0)),
+            )
         });
     }
     for id in filter.ids.iter().filter_map(|id| JobId::new(id).ok()) {
-        keys.extend(engine.read(|cluster| cluster.job_by_id(caller.account, &id).map(|job| job.key.0)));
+        keys.extend(
+            engine.read(|cluster| cluster.job_by_id(caller.account, &id).map(|job| job.key.0)),
+        );
     }
     keys.retain(|key| after.is_none_or(|after| *key < after.job));
     keys.sort_unstable();
@@ -83,9 +88,12 @@ async fn by_index(
         waiting.filter_map(|job| job.ended).fold(since, Timestamp::min)
     });
     let mut found = Vec::new();
-    for (index, group) in indexes(filter).into_iter().enumerate().skip(after.map_or(0, |after| after.index)) {
-        let mut before =
-            after.filter(|after| after.index == index).map(|after| (Timestamp(after.end), JobKey(after.job)));
+    for (index, group) in
+        indexes(filter).into_iter().enumerate().skip(after.map_or(0, |after| after.index))
+    {
+        let mut before = after
+            .filter(|after| after.index == index)
+            .map(|after| (Timestamp(after.end), JobKey(after.job)));
         let looking = engine.by_turns(|cluster, turn| {
             for (end, job) in cluster.jobs_in(caller.account, group, since, before) {
                 if found.len() == most {
@@ -121,7 +129,8 @@ fn indexes(filter: &JobFilter) -> Vec<state::JobFilter<'_>> {
     distinct(&filter.users).map(Some).chain([None]).map(state::JobFilter::Of).collect()
 }
 
-/// Whether a job matches the filter. Uses only data that the caller may see, so a filter cannot reveal the name of another person's job.
+/// Whether a job matches the filter. Uses only data that the caller may see, so a filter cannot
+/// reveal the name of another person's job.
 fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecord) -> bool {
     let is_of_user = || match cluster.owner(job.key) {
         Some(owner) => filter.users.iter().any(|user| user == owner),
@@ -135,8 +144,11 @@ fn passes(cluster: &Cluster, caller: &Caller, filter: &JobFilter, job: &JobRecor
     let run = cluster.current_run(job);
     let is_too_old = filter.open || run.ended.is_some_and(|ended| ended < Timestamp(filter.since));
     job.account == caller.account
-        && !(run.state == JobState::Completed && is_too_old && !cluster.is_delivering(job.key, None))
-        && (filter.pools.is_empty() || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
+        && !(run.state == JobState::Completed
+            && is_too_old
+            && !cluster.is_delivering(job.key, None))
+        && (filter.pools.is_empty()
+            || filter.pools.iter().any(|pool| pool == job.spec.pool.as_str()))
         && (filter.users.is_empty() || is_of_user())
         && (filter.names.is_empty() || is_named())
         && (filter.states.is_empty() || filter.states.contains(&standing(cluster, job)))

@@ -3,19 +3,23 @@
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::checks;
 use lote_api::submission::Store;
-use lote_shared::model::{ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition};
+use lote_shared::model::{
+    ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
+};
 
 /// Stands for each task's own number or input line.
 pub(super) const PLACEHOLDER: &str = "{}";
 /// Any input may be a program.
 const INPUT_MODE: u32 = 0o755;
 
-/// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their names.
+/// Builds a task's resource file from `CONTAINER` or `CONTAINER/PREFIX`. The files keep their
+/// names.
 pub fn input(from: &str) -> Result<ResourceFile, Error> {
     let (container, prefix) = from.split_once('/').unwrap_or((from, ""));
     checks::required_text("resourceFiles", "autoStorageContainerName", container)?;
 
-    let source = ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
+    let source =
+        ResourceSource::AutoStorage { container: container.to_owned(), prefix: prefix.to_owned() };
     Ok(ResourceFile { source, file_path: String::new(), file_mode: INPUT_MODE })
 }
 
@@ -35,9 +39,16 @@ fn output(url: &str, pattern: &str, job: &str, task: &str) -> Result<OutputFile,
     checks::required_text("outputFiles", "filePattern", pattern)?;
     checks::required_text("outputFiles", "containerUrl", url)?;
 
-    let destination =
-        ContainerDestination { url: url.to_owned(), path: format!("{job}/{task}/"), headers: Vec::new() };
-    Ok(OutputFile { pattern: pattern.to_owned(), destination, condition: UploadCondition::TaskCompletion })
+    let destination = ContainerDestination {
+        url: url.to_owned(),
+        path: format!("{job}/{task}/"),
+        headers: Vec::new(),
+    };
+    Ok(OutputFile {
+        pattern: pattern.to_owned(),
+        destination,
+        condition: UploadCondition::TaskCompletion,
+    })
 }
 
 /// The container of a file that `--store` gave to this task; `None` if the file has another form.
@@ -58,7 +69,10 @@ mod tests {
         for from in ["scenes", "scenes/shot-12/", "scenes/{}"] {
             assert_eq!(input_of(&input(from).unwrap()).as_deref(), Some(from));
         }
-        assert_eq!(input_of(&ResourceFile { file_path: "x".to_owned(), ..input("scenes").unwrap() }), None);
+        assert_eq!(
+            input_of(&ResourceFile { file_path: "x".to_owned(), ..input("scenes").unwrap() }),
+            None
+        );
 
         let file = output("http://h/a/frames?sig=x", "out/*.png", "job", "7").unwrap();
         assert_eq!(store_container_of(&file, "job", "7"), Some("frames"));

@@ -1,4 +1,5 @@
-//! Submissions that resume a job. Such a submission is a further run of the job, as a retry is, but has its own specs and may add tasks.
+//! Submissions that resume a job. Such a submission is a further run of the job, as a retry is, but
+//! has its own specs and may add tasks.
 //!
 //! The client asks for the run's id, reads the job's tasks, and submits the missing tasks.
 
@@ -23,7 +24,8 @@ fn refusal(job: &str, why: &str) -> Error {
 
 /// Finds the job, if the caller may resume it.
 fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a JobRecord, Error> {
-    let job = cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
+    let job =
+        cluster.job(lookup::job_key(cluster, caller.account, id)?).ok_or(Code::JobNotFound)?;
     let why = if job.state == JobState::Deleting {
         return Err(Code::JobBeingDeleted.into());
     } else if cluster.version() < ClusterVersion::V11 {
@@ -33,8 +35,10 @@ fn resumable<'a>(cluster: &'a Cluster, caller: &Caller, id: &str) -> Result<&'a 
     } else if job.spec.retry_of.is_some() {
         "it is a part of another job; give that job's id"
     } else if job.spec.slurm.is_some() || !job.spec.faults.is_native() {
-        // Refuse such a job: its commands are stored in another format, so every submitted task would look new.
-        "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs its failed tasks"
+        // Refuse such a job: its commands are stored in another format, so every submitted task
+        // would look new.
+        "it comes from `sbatch`, the Batch interface or an earlier release; `lote job retry` runs \
+         its failed tasks"
     } else {
         return Ok(job);
     };
@@ -50,7 +54,8 @@ pub(super) async fn next_run(
         api.engine.linearize().await?;
         api.engine.read(|cluster| {
             let job = resumable(cluster, &caller, &id)?;
-            let is_growing = |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
+            let is_growing =
+                |run: &JobRecord| run.spec.is_partial || cluster.array_left(run.key) > 0;
             if cluster.runs(job.key).any(|run| run.takes_tasks().is_ok() && is_growing(run)) {
                 return Err(refusal(&id, "its tasks are still being added; try again in a moment"));
             }
@@ -77,7 +82,9 @@ pub(super) fn attach(
         } else if run.others.get(name) == Some(true) {
             return Err(refusal(
                 id,
-                &format!("--{name} holds for the whole job; run `lote job set {id} --{name} true` first"),
+                &format!(
+                    "--{name} holds for the whole job; run `lote job set {id} --{name} true` first"
+                ),
             ));
         }
     }

@@ -1,6 +1,7 @@
 //! `/lote/schedules`: creates or replaces the schedule of a [`ScheduleSubmission`].
 //!
-//! The submission's task becomes the manager task of each job, because that is the only task which a schedule stores.
+//! The submission's task becomes the manager task of each job, because that is the only task which
+//! a schedule stores.
 
 use super::template::{self, span};
 use super::{check_image, check_key, effective_person, propose_once, specs, versions, warnings};
@@ -37,7 +38,8 @@ pub(super) async fn post(
     }
 }
 
-/// Creates or replaces the schedule. `person` is the user whose identity a worker has confirmed; the jobs run as that user.
+/// Creates or replaces the schedule. `person` is the user whose identity a worker has confirmed;
+/// the jobs run as that user.
 pub async fn submit(
     api: &BatchApi,
     caller: &Caller,
@@ -58,12 +60,16 @@ pub async fn submit(
 
     let mut receipt = ScheduleReceipt::default();
     match &request.job.notification {
-        // Only a warning, because the option may come from a variable that the user sets for all jobs.
+        // Only a warning, because the option may come from a variable that the user sets for all
+        // jobs.
         Some(_) if version < ClusterVersion::V12 => {
-            let why = "--notify is ignored, because the cluster is not upgraded yet (`lote upgrade status`)";
+            let why = "--notify is ignored, because the cluster is not upgraded yet (`lote \
+                       upgrade status`)";
             receipt.warnings.push(why.to_owned());
         }
-        Some(wanted) => job.notification = Some(Box::new(notification(request, wanted, &who, person)?)),
+        Some(wanted) => {
+            job.notification = Some(Box::new(notification(request, wanted, &who, person)?))
+        }
         None => {}
     }
     if version < ClusterVersion::V11 {
@@ -77,8 +83,10 @@ pub async fn submit(
         None => access::take(&who, &mut job)?,
     }
     api.engine.read(|cluster| {
-        // The state checks a job's request when the job is added, but not when a schedule creates the job.
-        job.request = job.request.as_deref().map(|demand| cluster.read_request(demand)).transpose()?;
+        // The state checks a job's request when the job is added, but not when a schedule creates
+        // the job.
+        job.request =
+            job.request.as_deref().map(|demand| cluster.read_request(demand)).transpose()?;
         check_image(cluster, caller.account, &request.job, &job)
     })?;
 
@@ -102,7 +110,11 @@ pub async fn submit(
     Ok(receipt)
 }
 
-fn find<'a>(cluster: &'a Cluster, account: AccountId, id: &ScheduleId) -> Option<&'a ScheduleRecord> {
+fn find<'a>(
+    cluster: &'a Cluster,
+    account: AccountId,
+    id: &ScheduleId,
+) -> Option<&'a ScheduleRecord> {
     cluster.schedule(cluster.schedule_by_id(account, id)?)
 }
 
@@ -127,7 +139,8 @@ fn job_spec(submission: &Submission, who: &Who, person: Option<&Person>) -> Resu
     task.spec.fill_outputs();
     specs::conversion(&submission)(&mut task.spec);
 
-    // The pool's rule does not apply: a schedule never runs two copies of its command, unless its user has accepted that.
+    // The pool's rule does not apply: a schedule never runs two copies of its command, unless its
+    // user has accepted that.
     job.faults.outlives_lease = submission.if_cut_off == Some(IfCutOff::Run);
     job.faults.runs_once = submission.no_requeue;
 
@@ -152,7 +165,11 @@ fn notification(
     person: Option<&Person>,
 ) -> Result<JobSpec, Error> {
     if ScheduleId::new(&Notification::id(&request.id)).is_err() {
-        return Err(Error::property("id", &request.id, "it is too long for a schedule with --notify"));
+        return Err(Error::property(
+            "id",
+            &request.id,
+            "it is too long for a schedule with --notify",
+        ));
     }
 
     let mut own = specs::notification_submission(&request.job, wanted);
@@ -166,7 +183,8 @@ fn notification(
     Ok(job)
 }
 
-/// Checks that the caller may replace the job of the schedule `old`, and gives `job` the same owner.
+/// Checks that the caller may replace the job of the schedule `old`, and gives `job` the same
+/// owner.
 fn inherit_owner(
     api: &BatchApi,
     who: &Who,

@@ -8,8 +8,8 @@ use crate::state::Cluster;
 use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
 use lote_shared::model::{
-    AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId, MetadataItem,
-    NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
+    AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
+    MetadataItem, NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
 };
 use lote_shared::protocol::folder::FOLDER_PROTOCOL;
 use lote_shared::protocol::results::RESULTS_PROTOCOL;
@@ -39,7 +39,8 @@ const NOTIFICATION_RETRIES: i32 = 5;
 pub struct Specs<'a> {
     pub submission: &'a Submission,
     pub job: JobSpec,
-    /// The job's dependencies in the format of earlier releases; used only below cluster version 11.
+    /// The job's dependencies in the format of earlier releases; used only below cluster
+    /// version 11.
     pub after: Vec<(JobId, JobEnd)>,
     /// The template of all tasks.
     pub task: TaskAdd,
@@ -50,17 +51,29 @@ pub struct Specs<'a> {
 
 impl<'a> Specs<'a> {
     /// Builds the specs. `person` is the user whose identity a worker has confirmed.
-    pub fn of(submission: &'a Submission, who: &Who, person: Option<&Person>) -> Result<Specs<'a>, Error> {
+    pub fn of(
+        submission: &'a Submission,
+        who: &Who,
+        person: Option<&Person>,
+    ) -> Result<Specs<'a>, Error> {
         check_tasks(submission)?;
         let (job, task) = owned_job(submission, who, person)?;
         let notification = match &submission.notification {
             Some(wanted) => Some(notification_job(submission, wanted, &job.id, who, person)?),
             None => None,
         };
-        Ok(Specs { submission, job, after: Vec::new(), task, notification, convert: conversion(submission) })
+        Ok(Specs {
+            submission,
+            job,
+            after: Vec::new(),
+            task,
+            notification,
+            convert: conversion(submission),
+        })
     }
 
-    /// Sets the job's folder snapshot. The `--notify` command runs in the same snapshot, with the job's results.
+    /// Sets the job's folder snapshot. The `--notify` command runs in the same snapshot, with the
+    /// job's results.
     pub fn set_snapshot(&mut self, snapshot: Snapshot) -> Result<(), Error> {
         if self.submission.process.folder.as_ref() != Some(&snapshot.folder.path)
             || self.submission.is_person_optional
@@ -72,7 +85,8 @@ impl<'a> Specs<'a> {
             ));
         }
         if let Some(notification) = &mut self.notification {
-            let needs_results = self.submission.notification.as_ref().is_some_and(|wanted| !wanted.is_mail);
+            let needs_results =
+                self.submission.notification.as_ref().is_some_and(|wanted| !wanted.is_mail);
             let after = needs_results
                 .then(|| Awaited { job: self.job.id.clone(), is_each: false })
                 .into_iter()
@@ -101,7 +115,8 @@ impl<'a> Specs<'a> {
         Ok(())
     }
 
-    /// Sets how the job reacts when a machine fails. `rule` is the pool's default for tasks whose worker loses its lease.
+    /// Sets how the job reacts when a machine fails. `rule` is the pool's default for tasks whose
+    /// worker loses its lease.
     pub fn set_fault_rules(&mut self, rule: Option<IfCutOff>) {
         let is_personal = self.job.slurm.is_some() || self.job.owner().is_some();
         let chosen = self.submission.if_cut_off.or(rule);
@@ -113,12 +128,17 @@ impl<'a> Specs<'a> {
     }
 
     /// Whether `id` is the notification job of this submission's job.
-    pub(super) fn is_notification(&self, cluster: &Cluster, account: AccountId, id: &JobId) -> bool {
+    pub(super) fn is_notification(
+        &self,
+        cluster: &Cluster,
+        account: AccountId,
+        id: &JobId,
+    ) -> bool {
         let wanted = self.notification.as_ref().map(|job| &job.spec);
         let found = cluster.job_by_id(account, id).map(|job| &job.spec);
-        wanted
-            .zip(found)
-            .is_some_and(|(wanted, found)| wanted.metadata == found.metadata && wanted.others == found.others)
+        wanted.zip(found).is_some_and(|(wanted, found)| {
+            wanted.metadata == found.metadata && wanted.others == found.others
+        })
     }
 
     fn ranges(&self) -> impl Iterator<Item = Range> + use<'a> {
@@ -154,24 +174,29 @@ impl<'a> Specs<'a> {
         let command = &self.submission.command;
         match &self.submission.tasks {
             Tasks::One => Box::new(std::iter::once(self.one("1", command, None, None))),
-            Tasks::List { first, entries } => Box::new(entries.iter().enumerate().map(move |(at, entry)| {
-                let chosen = self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(at));
-                let number = chosen.copied().unwrap_or(first + at as u64);
-                let mut task = self.one(
-                    &number.to_string(),
-                    &entry.command,
-                    Some((ENTRY, &entry.name)),
-                    entry.output.as_deref(),
-                );
-                task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
-                task
-            })),
+            Tasks::List { first, entries } => {
+                Box::new(entries.iter().enumerate().map(move |(at, entry)| {
+                    let chosen =
+                        self.submission.resumes.as_ref().and_then(|resume| resume.ids.get(at));
+                    let number = chosen.copied().unwrap_or(first + at as u64);
+                    let mut task = self.one(
+                        &number.to_string(),
+                        &entry.command,
+                        Some((ENTRY, &entry.name)),
+                        entry.output.as_deref(),
+                    );
+                    task.spec.display_name = Some(entry.name.chars().take(NAME_MAX).collect());
+                    task
+                }))
+            }
             Tasks::Numbers { width, .. } => {
-                let ranges =
-                    self.ranges().filter(move |range| with_arrays || !self.submission.is_array(*range));
+                let ranges = self
+                    .ranges()
+                    .filter(move |range| with_arrays || !self.submission.is_array(*range));
                 Box::new(ranges.flat_map(Range::numbers).map(move |number| {
                     let id = format!("{number:0width$}");
-                    // Leave a Slurm script's arguments unchanged: the script reads its task number from a variable.
+                    // Leave a Slurm script's arguments unchanged: the script reads its task number
+                    // from a variable.
                     let words = if self.task.spec.is_of_slurm() {
                         command.clone()
                     } else {
@@ -201,7 +226,8 @@ impl<'a> Specs<'a> {
         }
         spec.fill_outputs();
         if let Some((name, value)) = own {
-            spec.environment.push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
+            spec.environment
+                .push(EnvironmentSetting { name: name.to_owned(), value: value.to_owned() });
             for file in &mut spec.resource_files {
                 if let ResourceSource::AutoStorage { prefix, .. } = &mut file.source {
                     *prefix = fill_plain(prefix, value);
@@ -219,24 +245,34 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
     let singles = match &submission.tasks {
         Tasks::One => 1,
         Tasks::Numbers { ranges, width } => {
-            let is_range =
-                |range: &Range| range.step > 0 && range.first <= range.last && is_number(range.last);
+            let is_range = |range: &Range| {
+                range.step > 0 && range.first <= range.last && is_number(range.last)
+            };
             if *width > WIDTH_MAX || !ranges.iter().all(is_range) {
                 return refuse(
-                    "a range must rise in steps of at least 1 to at most 2147483647, with at most 64 digits",
+                    "a range must rise in steps of at least 1 to at most 2147483647, with at most \
+                     64 digits",
                 );
             }
-            ranges.iter().filter(|range| !submission.is_array(**range)).map(|range| range.count()).sum()
+            ranges
+                .iter()
+                .filter(|range| !submission.is_array(**range))
+                .map(|range| range.count())
+                .sum()
         }
         Tasks::List { first, entries } => {
-            let mut words = entries.iter().flat_map(|entry| entry.command.iter().chain([&entry.name]));
-            if words.any(|word| word.contains('\0')) || entries.iter().any(|entry| entry.command.is_empty()) {
+            let mut words =
+                entries.iter().flat_map(|entry| entry.command.iter().chain([&entry.name]));
+            if words.any(|word| word.contains('\0'))
+                || entries.iter().any(|entry| entry.command.is_empty())
+            {
                 return refuse("each entry of a list needs a command, without NUL characters");
             }
             if !is_number(*first) {
                 return refuse("the ids of a list must begin at 2147483647 at most");
             }
-            let fit = |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_number);
+            let fit =
+                |ids: &[u64]| ids.len() == entries.len() && ids.iter().copied().all(is_number);
             if submission.resumes.as_ref().is_some_and(|resume| !fit(&resume.ids)) {
                 return refuse("each entry of a resumed list needs an id of at most 2147483647");
             }
@@ -253,7 +289,8 @@ fn check_tasks(submission: &Submission) -> Result<(), Error> {
     }
 }
 
-/// Checks the entries' own output files. They only replace files of the job, so the job's other checks cover them.
+/// Checks the entries' own output files. They only replace files of the job, so the job's other
+/// checks cover them.
 fn check_outputs(submission: &Submission, entries: &[Entry]) -> Result<(), Error> {
     for output in entries.iter().filter_map(|entry| entry.output.as_deref()) {
         if !submission.has_output_per_entry || submission.process.output.is_none() {
@@ -280,7 +317,8 @@ fn owned_job(
     Ok((job, task))
 }
 
-/// The ends of a job that its notification reports. `mails_about` is set if the notification is Slurm's mail.
+/// The ends of a job that its notification reports. `mails_about` is set if the notification is
+/// Slurm's mail.
 pub(crate) fn notified_end(mails_about: Option<&Order>) -> JobEnd {
     let mail = mails_about.and_then(|order| order.rare().mail.as_ref());
     let is_for_failures = mail.is_some_and(|mail| !mail.is_for_any(&[Event::End]));
@@ -301,13 +339,17 @@ fn notification_job(
     let (mut spec, mut task) = owned_job(&own, who, person)?;
 
     spec.on_all_tasks_complete = AllTasksAction::TerminateJob;
-    spec.metadata.push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
+    spec.metadata
+        .push(MetadataItem { name: NOTIFY_METADATA.to_owned(), value: submission.id.clone() });
     task.spec.environment.extend(wanted.environment.iter().cloned());
     Ok(WholeJob { spec, after: vec![(about.clone(), end)], tasks: FirstTasks::Few(vec![task]) })
 }
 
 /// The submission of a notification: it runs where and as whom the submitted job runs.
-pub(super) fn notification_submission(submission: &Submission, wanted: &Notification) -> Submission {
+pub(super) fn notification_submission(
+    submission: &Submission,
+    wanted: &Notification,
+) -> Submission {
     let Process { folder, umask, functions, checks_tmpdir, slurm, .. } = submission.process.clone();
     let mails_about = if wanted.is_mail { slurm } else { None };
 
@@ -317,7 +359,14 @@ pub(super) fn notification_submission(submission: &Submission, wanted: &Notifica
         pool: submission.pool.clone(),
         priority: submission.priority,
         command: wanted.command.clone(),
-        process: Process { folder, umask, functions, checks_tmpdir, mails_about, ..Process::default() },
+        process: Process {
+            folder,
+            umask,
+            functions,
+            checks_tmpdir,
+            mails_about,
+            ..Process::default()
+        },
         environment: submission.environment.clone(),
         retries: NOTIFICATION_RETRIES,
         is_person_optional: submission.is_person_optional,

@@ -21,12 +21,15 @@ use serde_json::json;
 
 /// Maximum size of the variables in bytes, because no log command can hold more.
 const VARIABLES_MAX: usize = 256 * 1_024;
-/// The first host protocol version that supports Slurm scripts, terminals and warning signals (release 8974e15).
+/// The first host protocol version that supports Slurm scripts, terminals and warning signals
+/// (release 8974e15).
 const SLURM_PROTOCOL: u32 = 10;
-/// The first protocol version that supports the current multi-machine steps, `--input` and `--ntasks-per-gpu`.
+/// The first protocol version that supports the current multi-machine steps, `--input` and
+/// `--ntasks-per-gpu`.
 const STEPS_PROTOCOL: u32 = 11;
 
-/// Builds the job, which has no owner yet, and the template of its tasks. `person` is the user whose identity a worker has confirmed.
+/// Builds the job, which has no owner yet, and the template of its tasks. `person` is the user
+/// whose identity a worker has confirmed.
 pub(super) fn build(
     submission: &Submission,
     who: &Who,
@@ -39,8 +42,9 @@ pub(super) fn build(
     let mut job = job(submission)?;
     let mut task = task(submission)?;
 
-    // Store the variables in the task's spec if the task runs as a person, because another user could create a job of this name with other
-    // variables. Do the same for a single Slurm script to save memory: job specs stay in memory, but task specs only on disk.
+    // Store the variables in the task's spec if the task runs as a person, because another user
+    // could create a job of this name with other variables. Do the same for a single Slurm script
+    // to save memory: job specs stay in memory, but task specs only on disk.
     let is_single_script = submission.process.slurm.is_some() && submission.tasks == Tasks::One;
     let (property, variables) = if person.is_some() || is_single_script {
         ("environmentSettings", &mut task.spec.environment)
@@ -66,8 +70,8 @@ fn check_size_of_variables(submission: &Submission) -> Result<(), Error> {
         && let Some(largest) = all().max_by_key(|variable| variable.value.len())
     {
         return Err(Error::new(Code::RequestBodyTooLarge).because(format!(
-            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the largest is `{}`. \
-             Unset some, or name those that the job needs with --export or --env.",
+            "The job's variables have {bytes} bytes, and the limit is {VARIABLES_MAX}; the \
+             largest is `{}`. Unset some, or name those that the job needs with --export or --env.",
             largest.name
         )));
     }
@@ -81,8 +85,10 @@ fn check_combinations(submission: &Submission) -> Result<(), Error> {
         return Err(Error::property(Terminal::MEMBER, "", why));
     }
 
-    let needs_host =
-        process.folder.is_some() || process.output.is_some() || process.slurm.is_some() || terminal.is_some();
+    let needs_host = process.folder.is_some()
+        || process.output.is_some()
+        || process.slurm.is_some()
+        || terminal.is_some();
     if needs_host && let Some(image) = &submission.image {
         let why = "a task in a container has no terminal, and no folder or output file on the host";
         return Err(Error::property("image", image, why));
@@ -107,18 +113,27 @@ fn job(submission: &Submission) -> Result<JobSpec, Error> {
     let pool = checks::id("poolInfo", "poolId", &submission.pool, PoolId::new)?;
     let mut job = JobSpec {
         priority: checks::priority("", submission.priority.into())?,
-        max_parallel_tasks: checks::max_parallel_tasks("", submission.max_parallel.map_or(-1, i64::from))?,
-        display_name: submission.name.clone().map(|name| checks::display_name("", name)).transpose()?,
+        max_parallel_tasks: checks::max_parallel_tasks(
+            "",
+            submission.max_parallel.map_or(-1, i64::from),
+        )?,
+        display_name: submission
+            .name
+            .clone()
+            .map(|name| checks::display_name("", name))
+            .transpose()?,
         request: submission.request.clone().map(Box::new),
         slurm: submission.process.slurm.clone(),
         start: submission.start.clone().for_spec(),
         worker_protocol: worker_protocol(submission),
         ..JobSpec::new(id, pool)
     };
-    job.constraints.max_wall_clock = checks::wall_clock("constraints", submission.deadline_s.map(span))?;
+    job.constraints.max_wall_clock =
+        checks::wall_clock("constraints", submission.deadline_s.map(span))?;
 
     if let Some(container) = &submission.sent {
-        job.metadata.push(MetadataItem { name: FILES_METADATA.to_owned(), value: container.clone() });
+        job.metadata
+            .push(MetadataItem { name: FILES_METADATA.to_owned(), value: container.clone() });
         checks::metadata("", &job.metadata)?;
     }
 
@@ -166,13 +181,20 @@ fn task(submission: &Submission) -> Result<TaskAdd, Error> {
 fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
     // `scontrol requeue` inside the job authenticates with this token.
     let has_token = submission.process.slurm.is_some();
-    let setup =
-        CommandSetup::new(Vec::new(), has_token, submission.image.as_deref().map(container).transpose()?);
+    let setup = CommandSetup::new(
+        Vec::new(),
+        has_token,
+        submission.image.as_deref().map(container).transpose()?,
+    );
     let mut spec = TaskSpec {
         process: process(submission),
         container: setup.container,
         has_token,
-        resource_files: submission.inputs.iter().map(|from| files::input(from)).collect::<Result<_, _>>()?,
+        resource_files: submission
+            .inputs
+            .iter()
+            .map(|from| files::input(from))
+            .collect::<Result<_, _>>()?,
         others: Others::new(setup.shown),
         ..TaskSpec::new(TaskId::of_number(1), command_line(submission)?)
     };
@@ -184,8 +206,11 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
 
     if submission.nodes() > 1 {
         let instances = checks::instances(MULTI_INSTANCE, submission.nodes().into())?;
-        let settings =
-            MultiInstance { instances, coordination_command: GATHER.to_owned(), common_files: Vec::new() };
+        let settings = MultiInstance {
+            instances,
+            coordination_command: GATHER.to_owned(),
+            common_files: Vec::new(),
+        };
         spec.multi_instance = Some(Box::new(settings));
 
         let shown = json!({ "numberOfInstances": instances, "coordinationCommandLine": GATHER });
@@ -197,7 +222,8 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
         spec.others.set(WarnBefore::MEMBER, json!(warning));
     }
     if let Some(Terminal { size, term }) = submission.terminal.clone() {
-        let terminal = checks::terminal(Terminal::MEMBER, size.rows.into(), size.columns.into(), term)?;
+        let terminal =
+            checks::terminal(Terminal::MEMBER, size.rows.into(), size.columns.into(), term)?;
         spec.others.set(Terminal::MEMBER, json!(terminal));
     }
     Ok(spec)
@@ -205,7 +231,9 @@ fn task_spec(submission: &Submission) -> Result<TaskSpec, Error> {
 
 fn command_line(submission: &Submission) -> Result<String, Error> {
     let command = match &submission.tasks {
-        Tasks::List { entries, .. } => entries.first().map_or(&submission.command, |entry| &entry.command),
+        Tasks::List { entries, .. } => {
+            entries.first().map_or(&submission.command, |entry| &entry.command)
+        }
         Tasks::One | Tasks::Numbers { .. } => &submission.command,
     };
     // Nodes split the line with the same quoting rules, so every argument arrives unchanged.
@@ -220,8 +248,11 @@ fn command_line(submission: &Submission) -> Result<String, Error> {
 
 fn container(image: &str) -> Result<Container, Error> {
     checks::image("containerSettings", image)?;
-    let settings =
-        ContainerSettings { image: image.to_owned(), run_options: String::new(), in_image_directory: false };
+    let settings = ContainerSettings {
+        image: image.to_owned(),
+        run_options: String::new(),
+        in_image_directory: false,
+    };
     Ok(Container { settings, registries: Vec::new(), mounts: None })
 }
 
@@ -300,10 +331,16 @@ mod tests {
             (json!({ "store": { "url": "u", "patterns": [""] } }), "filePattern"),
             (json!({ "image": "dir:/a" }), "imageName"),
             (json!({ "terminal": { "rows": 0, "columns": 80 } }), "rows"),
-            (json!({ "warning": { "signal": "USR9", "seconds": 1, "shellOnly": false } }), "signal"),
+            (
+                json!({ "warning": { "signal": "USR9", "seconds": 1, "shellOnly": false } }),
+                "signal",
+            ),
         ] {
             let error = build_with(wrong).unwrap_err();
-            assert!(error.values.iter().any(|(_, value)| value.ends_with(property)), "{property}: {error:?}");
+            assert!(
+                error.values.iter().any(|(_, value)| value.ends_with(property)),
+                "{property}: {error:?}"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Handles submissions while the cluster version is below 11. This module creates the job in the format of earlier releases, and refuses
-//! options that the old format cannot express.
+//! Handles submissions while the cluster version is below 11. This module creates the job in the
+//! format of earlier releases, and refuses options that the old format cannot express.
 
 use super::JobWriter;
 use super::specs::Specs;
@@ -7,16 +7,20 @@ use crate::api::batch::errors::{Code, Error};
 use crate::state::command::{FirstTasks, WholeJob};
 use crate::state::{Action, ClusterVersion, Condition};
 use lote_api::submission::Submission;
-use lote_shared::model::{AllTasksAction, DisableTasks, FaultRules, IfCutOff, JobEnd, JobId, UserIdentity};
+use lote_shared::model::{
+    AllTasksAction, DisableTasks, FaultRules, IfCutOff, JobEnd, JobId, UserIdentity,
+};
 use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
 use lote_shared::versions::process::to_shell_line;
 
-/// Maximum size of an array from `sbatch`. Its tasks are stored one by one, since each has its own output file in its command line.
+/// Maximum size of an array from `sbatch`. Its tasks are stored one by one, since each has its own
+/// output file in its command line.
 const SLURM_ARRAY_MAX: u64 = 10_000;
 
 fn not_yet(what: &str, version: ClusterVersion) -> Error {
     Error::new(Code::InvalidPropertyValue).because(format!(
-        "{what} needs a newer cluster version than {version}; `lote upgrade status` shows what keeps the cluster there."
+        "{what} needs a newer cluster version than {version}; `lote upgrade status` shows what \
+         keeps the cluster there."
     ))
 }
 
@@ -26,7 +30,8 @@ pub(super) async fn submit(
     version: ClusterVersion,
 ) -> Result<(), Error> {
     let submission = specs.submission;
-    let StartConditions { hold, cluster_hold: _, not_before, after, after_any, if_never } = &submission.start;
+    let StartConditions { hold, cluster_hold: _, not_before, after, after_any, if_never } =
+        &submission.start;
     let is_disabled = hold.all || not_before.is_some();
     let is_combined =
         [hold.all, not_before.is_some(), !after.is_empty()].iter().filter(|is| **is).count() > 1;
@@ -50,10 +55,17 @@ pub(super) async fn submit(
         return Err(not_yet("A job that keeps running when its worker is cut off", version));
     }
     let is_of_person = matches!(specs.task.spec.user_identity, UserIdentity::Person(_));
-    if version < ClusterVersion::V9 && (is_of_person || submission.request.is_some() || !after.is_empty()) {
-        return Err(not_yet("A job that runs as you, reserves resources or waits for another job", version));
+    if version < ClusterVersion::V9
+        && (is_of_person || submission.request.is_some() || !after.is_empty())
+    {
+        return Err(not_yet(
+            "A job that runs as you, reserves resources or waits for another job",
+            version,
+        ));
     }
-    let after = after.iter().map(|on| awaited(writer, on).ok_or_else(|| not_yet("This dependency", version)));
+    let after = after
+        .iter()
+        .map(|on| awaited(writer, on).ok_or_else(|| not_yet("This dependency", version)));
     specs.after = after.collect::<Result<_, _>>()?;
     (specs.job.start, specs.job.worker_protocol) = (None, 0);
     specs.job.move_order_to_metadata();
@@ -76,29 +88,39 @@ pub(super) async fn submit(
     }
     // Create the job first, because the task of a Slurm script needs the job's number.
     let job = &writer.job;
-    writer.propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) }).await?;
+    writer
+        .propose(Action::JobAdd { spec: Box::new(JobSpec { request: None, ..specs.job.clone() }) })
+        .await?;
     let rest = async {
         if let Some(request) = specs.job.request.clone() {
             writer
-                .propose(Action::JobRequest { job: job.clone(), request: Box::new((*request).into()) })
+                .propose(Action::JobRequest {
+                    job: job.clone(),
+                    request: Box::new((*request).into()),
+                })
                 .await?;
         }
         if !specs.after.is_empty() {
-            writer.propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() }).await?;
+            writer
+                .propose(Action::JobFollow { job: job.clone(), others: specs.after.clone() })
+                .await?;
         }
         if is_disabled {
             let condition = Condition::default();
             let tasks = DisableTasks::Requeue;
             writer.propose(Action::JobDisable { job: job.clone(), condition, tasks }).await?;
         }
-        if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) = specs.notification.clone() {
+        if let Some(WholeJob { spec, after, tasks: FirstTasks::Few(tasks) }) =
+            specs.notification.clone()
+        {
             let own = JobWriter {
                 job: spec.id.clone(),
                 key: format!("notify {}", writer.key),
                 count: 0.into(),
                 ..*writer
             };
-            let spec = Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
+            let spec =
+                Box::new(JobSpec { on_all_tasks_complete: AllTasksAction::NoAction, ..spec });
             own.propose(Action::JobAdd { spec }).await?;
             own.propose(Action::JobFollow { job: own.job.clone(), others: after }).await?;
             own.add(std::iter::empty(), tasks.into_iter().peekable(), true).await?;
@@ -139,7 +161,8 @@ async fn fill(writer: &JobWriter<'_>, specs: &Specs<'_>, is_of_slurm: bool) -> R
     writer.add(arrays, singles.peekable(), !specs.submission.has_more).await
 }
 
-/// Converts a dependency to the format of earlier releases; `None` if that format cannot express it.
+/// Converts a dependency to the format of earlier releases; `None` if that format cannot express
+/// it.
 fn awaited(writer: &JobWriter<'_>, dependency: &JobDependency) -> Option<(JobId, JobEnd)> {
     let end = match dependency.until {
         _ if dependency.task.is_some() => return None,

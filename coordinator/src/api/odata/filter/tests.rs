@@ -13,7 +13,8 @@ const FIELDS: [Field; 7] = [
     Field { path: "name", kind: Kind::Text, operators: Operators::Prefix },
 ];
 
-/// Looks up a property of the test record: `Task-7`, active, created at 2025-01-01T12:00Z, with exit code 3 and no pool.
+/// Looks up a property of the test record: `Task-7`, active, created at 2025-01-01T12:00Z, with
+/// exit code 3 and no pool.
 fn member(path: &str) -> Value<'static> {
     match path {
         "id" => Value::Text("Task-7"),

@@ -1,5 +1,5 @@
-//! Tests of snapshots that are built while entries are applied. A snapshot must hold the state at the entry where its build began,
-//! regardless of later entries.
+//! Tests of snapshots that are built while entries are applied. A snapshot must hold the state at
+//! the entry where its build began, regardless of later entries.
 
 use super::*;
 use crate::replication::apply::applier::{Home, MemoryHome};
@@ -36,7 +36,8 @@ fn applier(folder: &Path) -> (Arc<Toy>, Applier<Toy>) {
     (toy.clone(), Applier::open(toy, Box::new(MemoryHome), snapshots).unwrap())
 }
 
-/// The expected rows and position: the result of applying entries `0..=upto` with no build in between.
+/// The expected rows and position: the result of applying entries `0..=upto` with no build in
+/// between.
 fn replayed(upto: u64) -> (Vec<Row>, Applied) {
     let folder = tempfile::tempdir().unwrap();
     let (toy, mut applier) = applier(folder.path());
@@ -70,7 +71,8 @@ async fn build_snapshot(mut machine: Machines) -> Snapshot<TypeConfig> {
     RaftSnapshotBuilder::<TypeConfig>::build_snapshot(&mut machine).await.unwrap()
 }
 
-/// Begins a build, then alternates between applying entries and reading batches of rows, in several ratios.
+/// Begins a build, then alternates between applying entries and reading batches of rows, in several
+/// ratios.
 #[test]
 fn whatever_is_applied_between_slices_the_snapshot_is_of_its_entry() {
     for (entries, slices) in [(0, 1), (1, 1), (7, 1), (1, 3)] {
@@ -144,14 +146,16 @@ async fn a_snapshot_that_is_installed_ends_the_build() {
     let machine = StateMachine::inline(applier(elsewhere.path()).1);
     apply(&mut machine.clone(), 0..50).await;
     let other = build_snapshot(machine).await;
-    // The other snapshot is installed before the build reads its first batch of rows, between two batches, or after the last.
+    // The other snapshot is installed before the build reads its first batch of rows, between two
+    // batches, or after the last.
     for slices in [0, 1, 100] {
         let folder = tempfile::tempdir().unwrap();
         let (toy, mut applier) = applier(folder.path());
         for index in 0..30 {
             applier.apply(&entry(index)).unwrap();
         }
-        let SnapshotBuild { number, position, create, .. } = applier.begin_build().unwrap().unwrap();
+        let SnapshotBuild { number, position, create, .. } =
+            applier.begin_build().unwrap().unwrap();
         let mut writer = create().unwrap();
         let mut is_last = false;
         for _ in 0..slices {
@@ -219,7 +223,8 @@ async fn a_build_for_which_there_was_no_room_is_begun_anew_by_itself() {
     let (mut machine, thread) = StateMachine::on_thread(applier).unwrap();
     apply(&mut machine, 0..30).await;
     let building = tokio::spawn(build_snapshot(machine.clone()));
-    // Entries are still applied while the build waits for room, so the snapshot may be of a later entry.
+    // Entries are still applied while the build waits for room, so the snapshot may be of a later
+    // entry.
     while machine.view().snapshot_trouble().is_none() {
         tokio::task::yield_now().await;
     }
@@ -262,8 +267,9 @@ fn entries_wait_while_too_much_is_kept_aside() {
 
 #[test]
 fn slices_grow_with_what_is_kept_aside() {
-    let sizes: BTreeMap<usize, SliceMax> =
-        [0, KEPT_BYTES_MAX / 2, KEPT_BYTES_MAX, usize::MAX].map(|kept| (kept, slice_max(kept))).into();
+    let sizes: BTreeMap<usize, SliceMax> = [0, KEPT_BYTES_MAX / 2, KEPT_BYTES_MAX, usize::MAX]
+        .map(|kept| (kept, slice_max(kept)))
+        .into();
     let rows: Vec<usize> = sizes.values().map(|max| max.rows / SLICE.rows).collect();
     let bytes: Vec<usize> = sizes.values().map(|max| max.bytes / SLICE.bytes).collect();
     assert_eq!((rows, bytes), (vec![1, 4, 8, 8], vec![1, 4, 8, 8]));
@@ -298,7 +304,8 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     // The snapshot is larger than the amount written between two checks of free disk space.
     let large = |index: u64| {
         let names = (0..400).map(|n| format!("{index}-{n}-{}", "x".repeat(20_000)));
-        let commands: Vec<Vec<u8>> = names.map(|name| command(&name).encode(NEWEST).unwrap()).collect();
+        let commands: Vec<Vec<u8>> =
+            names.map(|name| command(&name).encode(NEWEST).unwrap()).collect();
         let payload = Payload::new(Timestamp(index), commands.iter().map(Vec::as_slice));
         let log_id = from_id(EntryId { term: 1, node: 1, index });
         openraft::Entry { log_id, payload: EntryPayload::Normal(payload) }
@@ -316,7 +323,8 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     let home = StoreCountingHome::default();
     let open = home.open.clone();
     let toy = Arc::new(Toy::new());
-    let mut machine = StateMachine::inline(Applier::open(toy.clone(), Box::new(home), snapshots).unwrap());
+    let mut machine =
+        StateMachine::inline(Applier::open(toy.clone(), Box::new(home), snapshots).unwrap());
     apply(&mut machine, 0..1).await;
     let before = (machine.view().applied(), toy.counts());
 
@@ -326,7 +334,8 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     assert_eq!((open.load(Ordering::Relaxed), machine.view().stopped()), (0, None));
     apply(&mut machine, 1..2).await;
 
-    // Prepare the snapshot and discard it, as happens when the member gets the entries by other means.
+    // Prepare the snapshot and discard it, as happens when the member gets the entries by other
+    // means.
     has_room.store(true, Ordering::Relaxed);
     assert_eq!(machine.prepare((*other.snapshot).clone()).await.unwrap().name(), *name);
     assert_eq!(open.load(Ordering::Relaxed), 1);
@@ -336,8 +345,11 @@ async fn a_snapshot_from_elsewhere_is_prepared_with_room_or_not_at_all() {
     // Prepare the snapshot and install it. The install must reuse the prepared store.
     machine.prepare((*other.snapshot).clone()).await.unwrap();
     assert_eq!(open.load(Ordering::Relaxed), 1);
-    let install =
-        RaftStateMachine::<TypeConfig>::install_snapshot(&mut machine, &other.meta, other.snapshot.clone());
+    let install = RaftStateMachine::<TypeConfig>::install_snapshot(
+        &mut machine,
+        &other.meta,
+        other.snapshot.clone(),
+    );
     install.await.unwrap();
     assert_eq!(open.load(Ordering::Relaxed), 0);
     machine.discard().await.unwrap();

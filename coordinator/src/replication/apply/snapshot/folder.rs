@@ -23,7 +23,9 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     /// Syncs the file's content to the disk.
     pub fn sync(&self) -> Result<(), Error> {
-        File::open(&self.path).and_then(|file| file.sync_all()).map_err(|error| Error::io(&self.path, error))
+        File::open(&self.path)
+            .and_then(|file| file.sync_all())
+            .map_err(|error| Error::io(&self.path, error))
     }
 }
 
@@ -48,7 +50,8 @@ impl Snapshots {
             if name.ends_with(TEMPORARY_SUFFIX) {
                 fs::remove_file(&path).map_err(at)?;
             } else if name.ends_with(SUFFIX) {
-                // Verify the whole file, because the header alone could name a position that the file does not hold.
+                // Verify the whole file, because the header alone could name a position that the
+                // file does not hold.
                 let position = match verify(&SnapshotFile { path: path.clone() }) {
                     Ok(position) => position,
                     Err(Error::Damaged { path, why }) => {
@@ -59,9 +62,13 @@ impl Snapshots {
                     Err(error) => return Err(error),
                 };
                 let is_newer = current.as_ref().is_none_or(|(newest, _)| newest.id < position.id);
-                let old =
-                    if is_newer { current.replace((position, path)).map(|(_, old)| old) } else { Some(path) };
-                // Remove the older snapshot, which a crash left behind after the newer snapshot was renamed.
+                let old = if is_newer {
+                    current.replace((position, path)).map(|(_, old)| old)
+                } else {
+                    Some(path)
+                };
+                // Remove the older snapshot, which a crash left behind after the newer snapshot was
+                // renamed.
                 old.map_or(Ok(()), fs::remove_file).map_err(at)?;
             }
         }
@@ -84,10 +91,13 @@ impl Snapshots {
         self.current.as_ref().map(|(applied, path)| (applied, SnapshotFile { path: path.clone() }))
     }
 
-    /// Removes the snapshot if it ends before `purged`. The log cannot continue such a snapshot, and openraft assumes that this never
-    /// happens. The stored state is complete, and openraft builds a new snapshot when it finds none.
+    /// Removes the snapshot if it ends before `purged`. The log cannot continue such a snapshot,
+    /// and openraft assumes that this never happens. The stored state is complete, and openraft
+    /// builds a new snapshot when it finds none.
     pub fn drop_before(&mut self, purged: Option<EntryId>) -> Result<(), Error> {
-        let Some((_, path)) = self.current.take_if(|(applied, _)| applied.id < purged) else { return Ok(()) };
+        let Some((_, path)) = self.current.take_if(|(applied, _)| applied.id < purged) else {
+            return Ok(());
+        };
         tracing::warn!(snapshot = %path.display(), "a snapshot is older than the log and is removed");
         fs::remove_file(&path).map_err(|source| Error::io(&path, source))
     }
@@ -95,15 +105,22 @@ impl Snapshots {
     /// Returns a temporary file for an incoming snapshot.
     pub fn receiving(&mut self) -> SnapshotFile {
         self.received += 1;
-        SnapshotFile { path: self.folder.join(format!("received-{}{TEMPORARY_SUFFIX}", self.received)) }
+        SnapshotFile {
+            path: self.folder.join(format!("received-{}{TEMPORARY_SUFFIX}", self.received)),
+        }
     }
 
-    /// Returns a function that opens the writer for `position`. Opening may be slow, so the caller chooses the thread.
-    pub fn writer(&self, position: &Applied) -> impl FnOnce() -> Result<Writer, Error> + Send + use<> {
+    /// Returns a function that opens the writer for `position`. Opening may be slow, so the caller
+    /// chooses the thread.
+    pub fn writer(
+        &self,
+        position: &Applied,
+    ) -> impl FnOnce() -> Result<Writer, Error> + Send + use<> {
         let folder = self.folder.clone();
         let room = self.room.clone();
         let position = position.clone();
-        let names = (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
+        let names =
+            (folder.join(format!("{}{TEMPORARY_SUFFIX}", position.name())), self.path(&position));
         move || Writer::create(&folder, names, &position, room)
     }
 
@@ -131,12 +148,16 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes a finished file the current snapshot, unless a newer snapshot exists by now. Returns the obsolete file.
+    /// Makes a finished file the current snapshot, unless a newer snapshot exists by now. Returns
+    /// the obsolete file.
     #[must_use]
     pub fn keep(&mut self, position: Applied, path: PathBuf) -> Option<PathBuf> {
         let is_newer = self.current.as_ref().is_none_or(|(current, _)| current.id <= position.id);
-        let old =
-            if is_newer { self.current.replace((position, path)).map(|(_, old)| old) } else { Some(path) };
+        let old = if is_newer {
+            self.current.replace((position, path)).map(|(_, old)| old)
+        } else {
+            Some(path)
+        };
         old.filter(|old| self.current.as_ref().is_none_or(|(_, current)| current != old))
     }
 

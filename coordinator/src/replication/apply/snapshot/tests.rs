@@ -1,4 +1,5 @@
-//! Tests that a snapshot file loads completely or not at all, and that a write to a full disk leaves no file behind.
+//! Tests that a snapshot file loads completely or not at all, and that a write to a full disk
+//! leaves no file behind.
 
 use super::*;
 use crate::store::{MemoryStore, rows};
@@ -109,7 +110,9 @@ fn a_snapshot_for_which_there_is_no_room_leaves_the_old_one_and_nothing_else() {
 fn of_several_the_newest_stays_at_a_start() {
     let folder = tempfile::tempdir().unwrap();
     for index in [7, 300, 20] {
-        let writer = Snapshots::open(&folder.path().join("aside")).unwrap().writer(&Applied::at_index(index));
+        let writer = Snapshots::open(&folder.path().join("aside"))
+            .unwrap()
+            .writer(&Applied::at_index(index));
         let path = writer().unwrap().finish().unwrap();
         fs::rename(&path, folder.path().join(path.file_name().unwrap())).unwrap();
     }

@@ -1,4 +1,5 @@
-//! Writes one snapshot file in pieces. An unfinished file has a temporary name, and is deleted when its writer is dropped.
+//! Writes one snapshot file in pieces. An unfinished file has a temporary name, and is deleted when
+//! its writer is dropped.
 
 use super::{END, Error, Hashing, MAGIC, VERSION};
 use crate::private_file;
@@ -37,10 +38,14 @@ impl Writer {
             return Err(Error::NoRoom { path });
         }
         let file = private_file::create(&temporary).map_err(|error| Error::io(&path, error))?;
-        let out = Hashing { inner: BufWriter::with_capacity(1 << 20, file), hasher: blake3::Hasher::new() };
+        let out = Hashing {
+            inner: BufWriter::with_capacity(1 << 20, file),
+            hasher: blake3::Hasher::new(),
+        };
         let folder = folder.to_owned();
         let allowed = LOOK_EVERY_BYTES;
-        let mut writer = Writer { folder, temporary, path, out, rows: 0, allowed, room, is_finished: false };
+        let mut writer =
+            Writer { folder, temporary, path, out, rows: 0, allowed, room, is_finished: false };
         let position = position.encode().map_err(|error| writer.error(io::Error::other(error)))?;
         let mut head = Vec::from(MAGIC);
         head.extend_from_slice(&VERSION.to_le_bytes());
@@ -78,7 +83,8 @@ impl Writer {
         self.out.write_all(value)
     }
 
-    /// Completes the file and renames it. The file is durable under its final name when this returns.
+    /// Completes the file and renames it. The file is durable under its final name when this
+    /// returns.
     pub fn finish(mut self) -> Result<PathBuf, Error> {
         let mut end = || -> io::Result<()> {
             self.out.write_all(&END.to_le_bytes())?;

@@ -1,5 +1,5 @@
-//! A log without a thread: the holder of the [`Hand`] decides when it writes. The simulator uses this for slow disks, and for a
-//! power loss between an append and its sync.
+//! A log without a thread: the holder of the [`Hand`] decides when it writes. The simulator uses
+//! this for slow disks, and for a power loss between an append and its sync.
 
 use super::writer::{Op, Writer};
 use parking_lot::Mutex;
@@ -18,7 +18,11 @@ struct Inner {
 
 impl Hand {
     pub(super) fn new(writer: Writer) -> Hand {
-        Hand(Arc::new(Inner { gathered: Mutex::default(), writer: Mutex::new(writer), bell: Notify::new() }))
+        Hand(Arc::new(Inner {
+            gathered: Mutex::default(),
+            writer: Mutex::new(writer),
+            bell: Notify::new(),
+        }))
     }
 
     pub(super) fn give(&self, op: Op) {

@@ -1,4 +1,5 @@
-//! The log's minimal interface to one folder of files, so that a simulated disk can replace the real one (see [`super::simulated`]).
+//! The log's minimal interface to one folder of files, so that a simulated disk can replace the
+//! real one (see [`super::simulated`]).
 
 use crate::private_file;
 use std::fmt::Debug;
@@ -59,8 +60,8 @@ impl FolderDisk {
     }
 }
 
-/// A file wrapper that frees reserved space (the ballast file) when a write finds the disk full. It is needed because another program may
-/// fill the disk between two checks of the free space.
+/// A file wrapper that frees reserved space (the ballast file) when a write finds the disk full. It
+/// is needed because another program may fill the disk between two checks of the free space.
 #[derive(Debug)]
 struct GivingWay<F> {
     file: F,
@@ -76,7 +77,8 @@ impl<F: File> File for GivingWay<F> {
         self.file.read_at(offset, into)
     }
 
-    /// If the disk is full, deletes the space-reserving (ballast) file and repeats the whole write at the same offset.
+    /// If the disk is full, deletes the space-reserving (ballast) file and repeats the whole write
+    /// at the same offset.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self.file.write_at(offset, bytes) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -176,7 +178,8 @@ impl File for std::fs::File {
 
     fn sync(&self) -> io::Result<()> {
         self.sync_data()?;
-        // Fail if the file was deleted: writes to it succeed, but the next start would not find them.
+        // Fail if the file was deleted: writes to it succeed, but the next start would not find
+        // them.
         match self.metadata()?.nlink() {
             0 => Err(io::Error::new(
                 io::ErrorKind::NotFound,

@@ -1,6 +1,7 @@
 //! The log's index in memory: the location of each entry, and the content of recent entries.
 //!
-//! Pure. The same [`Index::apply`] replays a journal on opening and follows the writer while running.
+//! Pure. The same [`Index::apply`] replays a journal on opening and follows the writer while
+//! running.
 
 use super::record::{Entry, EntryId, Record, State};
 use bytes::Bytes;
@@ -36,7 +37,8 @@ pub enum Contradiction {
     State,
 }
 
-/// The in-memory index of the log. It holds the consecutive entries after `state.purged`, up to `state.last`.
+/// The in-memory index of the log. It holds the consecutive entries after `state.purged`, up to
+/// `state.last`.
 #[derive(Debug, Default)]
 pub struct Index {
     state: State,
@@ -71,7 +73,8 @@ impl Index {
         self.state
     }
 
-    /// Applies a record to the index. `body_kept` says whether an entry's bytes stay in memory until the entry is written.
+    /// Applies a record to the index. `body_kept` says whether an entry's bytes stay in memory
+    /// until the entry is written.
     pub fn apply(
         &mut self,
         record: &Record,
@@ -110,7 +113,11 @@ impl Index {
         } else {
             self.cached_from = self.slots.len() + 1;
         }
-        self.slots.push_back(Slot { id: entry.id, place, body: body_kept.then(|| entry.body.clone()) });
+        self.slots.push_back(Slot {
+            id: entry.id,
+            place,
+            body: body_kept.then(|| entry.body.clone()),
+        });
         self.state.last = Some(entry.id);
         Ok(())
     }
@@ -168,10 +175,13 @@ impl Index {
         }
     }
 
-    /// Evicts the cached bodies of the oldest written entries until the cache fits into `limit` bytes.
+    /// Evicts the cached bodies of the oldest written entries until the cache fits into `limit`
+    /// bytes.
     pub fn evict(&mut self, limit: usize) {
         while self.cached_bytes > limit {
-            let Some(slot) = self.slots.get_mut(self.cached_from).filter(|slot| slot.place.is_some()) else {
+            let Some(slot) =
+                self.slots.get_mut(self.cached_from).filter(|slot| slot.place.is_some())
+            else {
                 return;
             };
             self.cached_bytes -= slot.body.take().map_or(0, |body| body.len());
@@ -179,7 +189,8 @@ impl Index {
         }
     }
 
-    /// Finds the existing entries in `from..end`, up to `bytes_max` bytes. The first entry is included whatever its size.
+    /// Finds the existing entries in `from..end`, up to `bytes_max` bytes. The first entry is
+    /// included whatever its size.
     pub fn find(&self, from: u64, end: u64, bytes_max: usize) -> Vec<EntrySource> {
         let Some(first) = self.slots.front().map(|slot| slot.id.index) else {
             return Vec::new();
@@ -197,7 +208,9 @@ impl Index {
                 break;
             }
             match (&slot.body, slot.place) {
-                (Some(body), _) => found.push(EntrySource::Here(Entry { id: slot.id, body: body.clone() })),
+                (Some(body), _) => {
+                    found.push(EntrySource::Here(Entry { id: slot.id, body: body.clone() }))
+                }
                 (None, Some(place)) => found.push(EntrySource::At(slot.id, place)),
                 (None, None) => break,
             }
@@ -205,7 +218,8 @@ impl Index {
         found
     }
 
-    /// Returns the id of the entry at `index`, if that entry is in the log or is the last purged entry.
+    /// Returns the id of the entry at `index`, if that entry is in the log or is the last purged
+    /// entry.
     pub fn id_at(&self, index: u64) -> Option<EntryId> {
         if let Some(purged) = self.state.purged.filter(|id| id.index == index) {
             return Some(purged);

@@ -4,10 +4,11 @@
 //! length u32 │ crc32c u32 │ chain 16 bytes │ kind u8 │ body        (little-endian; length and crc cover chain…body)
 //! ```
 //! The chain value of a record is the hash over everything before it; the next one is
-//! `blake3(chain ++ kind ++ body)`, cut to 16 bytes. A record that was swapped, repeated or left over from an
-//! earlier life of the file therefore never fits.
+//! `blake3(chain ++ kind ++ body)`, cut to 16 bytes. A record that was swapped, repeated or left
+//! over from an earlier life of the file therefore never fits.
 //!
-//! The log is a journal: conflicts and purges are records too, nothing that was written is ever overwritten.
+//! The log is a journal: conflicts and purges are records too, nothing that was written is ever
+//! overwritten.
 
 use bytes::Bytes;
 
@@ -58,7 +59,8 @@ pub struct Entry {
     pub body: Bytes,
 }
 
-/// The log's state apart from its entries. Every segment begins with it, so that older segments can be deleted.
+/// The log's state apart from its entries. Every segment begins with it, so that older segments can
+/// be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct State {
     pub vote: Option<Vote>,
@@ -135,7 +137,8 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Flaw> {
     }
 }
 
-/// Verifies the first record's checksum. Returns its content (chain, kind and body) and its total size.
+/// Verifies the first record's checksum. Returns its content (chain, kind and body) and its total
+/// size.
 fn unframe(bytes: &[u8]) -> Result<(&[u8], usize), Flaw> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(Flaw::Short)?;
     let (crc, rest) = rest.split_first_chunk::<4>().ok_or(Flaw::Short)?;
@@ -203,7 +206,8 @@ fn put_vote(vote: Vote, out: &mut Vec<u8>) {
     out.push(u8::from(vote.committed));
 }
 
-/// Decodes a record's content. `content` must lie within `whole`, so that an entry's body can share that buffer.
+/// Decodes a record's content. `content` must lie within `whole`, so that an entry's body can share
+/// that buffer.
 fn decode_content(whole: &Bytes, content: &[u8]) -> Option<Record> {
     let (kind, body) = content.split_first()?;
     let mut rest = body;
@@ -272,7 +276,12 @@ mod tests {
         let vote = Vote { term: 3, node: 1, committed: true };
         vec![
             Record::State(State::default()),
-            Record::State(State { vote: Some(vote), committed: None, purged: Some(id), last: Some(id) }),
+            Record::State(State {
+                vote: Some(vote),
+                committed: None,
+                purged: Some(id),
+                last: Some(id),
+            }),
             Record::Entry(Entry { id, body: Bytes::from_static(b"hello") }),
             Record::Entry(Entry { id, body: Bytes::new() }),
             Record::Vote(vote),
@@ -309,7 +318,10 @@ mod tests {
             for bit in 0..out.len() * 8 {
                 let mut flipped = out.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                assert!(decode(&Bytes::from(flipped), &mut Chain([7; 16])).is_err(), "{record:?} bit {bit}");
+                assert!(
+                    decode(&Bytes::from(flipped), &mut Chain([7; 16])).is_err(),
+                    "{record:?} bit {bit}"
+                );
             }
             for size in 0..out.len() {
                 let cut = Bytes::copy_from_slice(&out[..size]);

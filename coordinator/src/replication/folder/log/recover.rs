@@ -41,7 +41,8 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
         // Delete an unfinished segment: it holds no acknowledged write.
         disk.remove(name).map_err(|error| io_error(name, "remove", error))?;
     }
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::file_number(name)).collect();
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| segment::file_number(name)).collect();
     numbers.sort_unstable();
     let Some((&first, &last)) = numbers.first().zip(numbers.last()) else {
         if !may_create {
@@ -55,8 +56,12 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
     if let Some(gap) = (first..=last).find(|number| !numbers.contains(number)) {
         return Err(Error::MissingSegment { file: segment::file_name(gap) });
     }
-    let mut replay =
-        Replay { index: Index::default(), files: BTreeMap::new(), segments: Segments::new(), chain: None };
+    let mut replay = Replay {
+        index: Index::default(),
+        files: BTreeMap::new(),
+        segments: Segments::new(),
+        chain: None,
+    };
     let mut current = None;
     for number in first..=last {
         current = Some(replay.segment(disk, number, number == last)?);
@@ -72,7 +77,12 @@ pub(super) fn recover(disk: &dyn Disk, may_create: bool) -> Result<Recovered, Er
 }
 
 /// Creates a segment file atomically: it is written and synced before it gets its final name.
-pub(super) fn create(disk: &dyn Disk, number: u64, chain: Chain, state: State) -> Result<Current, Error> {
+pub(super) fn create(
+    disk: &dyn Disk,
+    number: u64,
+    chain: Chain,
+    state: State,
+) -> Result<Current, Error> {
     let name = segment::file_name(number);
     let temporary = format!("{name}{TEMPORARY_SUFFIX}");
     let (bytes, chain) = segment::begin(number, chain, state);
@@ -94,7 +104,8 @@ struct Replay {
     index: Index,
     files: BTreeMap<u64, Arc<dyn File>>,
     segments: Segments,
-    /// The running hash of all records at the end of the previous segment. The oldest segment's starting value is trusted.
+    /// The running hash of all records at the end of the previous segment. The oldest segment's
+    /// starting value is trusted.
     chain: Option<Chain>,
 }
 
@@ -136,7 +147,9 @@ impl Replay {
                         greatest = greatest.max(Some(entry.id.index));
                     }
                     let place = RecordLocation { segment: number, offset, size };
-                    self.index.apply(&record, Some(place), false).map_err(|why| damaged(offset, &why))?;
+                    self.index
+                        .apply(&record, Some(place), false)
+                        .map_err(|why| damaged(offset, &why))?;
                 }
             }
         };
@@ -163,8 +176,8 @@ impl Replay {
         self.chain = Some(scan.chain());
         self.files.insert(number, file.clone());
         self.segments.insert(number, greatest);
-        // Count records as durable only up to the synced offset in the segment's header: after a kill, later records may be only in the
-        // page cache.
+        // Count records as durable only up to the synced offset in the segment's header: after a
+        // kill, later records may be only in the page cache.
         let durable = promised;
         Ok(Current { number, file, end, durable, mark: head.mark, chain: scan.chain() })
     }

@@ -1,7 +1,8 @@
-//! Reads the remains of a damaged log for `lote recover`. It writes nothing and tolerates any damage.
+//! Reads the remains of a damaged log for `lote recover`. It writes nothing and tolerates any
+//! damage.
 //!
-//! A segment is read up to its first flaw, because later bytes cannot be told from garbage. The next segment is readable again, since its
-//! header holds the running hash of all earlier records.
+//! A segment is read up to its first flaw, because later bytes cannot be told from garbage. The
+//! next segment is readable again, since its header holds the running hash of all earlier records.
 
 use super::disk::Disk;
 use super::record::{Entry, EntryId, Record, State, Vote};
@@ -27,7 +28,8 @@ pub struct Salvage {
 pub fn salvage(disk: &dyn Disk) -> std::io::Result<Salvage> {
     let mut salvage = Salvage::default();
     let names = disk.list()?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::file_number(name)).collect();
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| segment::file_number(name)).collect();
     numbers.sort_unstable();
     let mut expected = None;
     for number in numbers {
@@ -66,12 +68,17 @@ impl Salvage {
         };
         let end = scan.offset();
         match flaw {
-            // Ignore a torn write beyond the segment's last synced offset: the write was never acknowledged.
+            // Ignore a torn write beyond the segment's last synced offset: the write was never
+            // acknowledged.
             Some(_) if end >= head.mark.end => {}
-            Some(flaw) => self.flaws.push(format!("log file `{name}` is damaged at offset {end}: {flaw}")),
+            Some(flaw) => {
+                self.flaws.push(format!("log file `{name}` is damaged at offset {end}: {flaw}"))
+            }
             None if end < head.mark.end => {
-                self.flaws
-                    .push(format!("log file `{name}` ends at offset {end}, {} were written", head.mark.end));
+                self.flaws.push(format!(
+                    "log file `{name}` ends at offset {end}, {} were written",
+                    head.mark.end
+                ));
             }
             None => {}
         }
@@ -84,7 +91,11 @@ impl Salvage {
             Record::Entry(entry) => {
                 // An entry replaces earlier entries at the same or a higher index.
                 self.entries.split_off(&entry.id.index);
-                while self.entries.last_key_value().is_some_and(|(_, last)| last.id.term > entry.id.term) {
+                while self
+                    .entries
+                    .last_key_value()
+                    .is_some_and(|(_, last)| last.id.term > entry.id.term)
+                {
                     self.entries.pop_last();
                 }
                 self.greatest = self.greatest.max(Some(entry.id));
@@ -108,7 +119,8 @@ impl Salvage {
         let Some(last) = state.last else { return };
         self.entries.split_off(&last.index.saturating_add(1));
         if self.entries.get(&last.index).is_some_and(|entry| entry.id != last) {
-            // Drop all earlier entries: the damaged part replaced some entries, and it is unknown which.
+            // Drop all earlier entries: the damaged part replaced some entries, and it is unknown
+            // which.
             self.entries.clear();
         }
     }

@@ -7,9 +7,10 @@
 //!   page 2   mark slot 1 │ (written in turns, so that a torn write leaves the other one)
 //!   page 3…  records, the first of them the log's `State`
 //! ```
-//! The **mark** (sync mark) is the offset up to which the file is known to be durable. It is written after each sync and becomes durable
-//! with the next sync, so after a power loss at most the last batch lies beyond it. Unreadable data beyond the mark was never acknowledged
-//! and is truncated. Unreadable data before the mark counts as damage.
+//! The **mark** (sync mark) is the offset up to which the file is known to be durable. It is
+//! written after each sync and becomes durable with the next sync, so after a power loss at most
+//! the last batch lies beyond it. Unreadable data beyond the mark was never acknowledged and is
+//! truncated. Unreadable data before the mark counts as damage.
 
 use super::disk::File;
 use super::record::{self, Chain, Flaw, Record};
@@ -58,7 +59,8 @@ impl Mark {
 
     /// Reads both copies of the mark, and returns the newer valid copy.
     fn read(start_of_file: &[u8]) -> Option<Mark> {
-        let slots = [1, 2].map(|page| Mark::decode(start_of_file.get((PAGE_SIZE * page) as usize..)?));
+        let slots =
+            [1, 2].map(|page| Mark::decode(start_of_file.get((PAGE_SIZE * page) as usize..)?));
         slots.into_iter().flatten().max_by_key(|mark| mark.sequence)
     }
 
@@ -74,7 +76,8 @@ impl Mark {
     }
 }
 
-/// Returns the first bytes of a new segment, including its first record, and the running hash after that record.
+/// Returns the first bytes of a new segment, including its first record, and the running hash after
+/// that record.
 pub fn begin(number: u64, chain: Chain, state: record::State) -> (Vec<u8>, Chain) {
     let mut out = Vec::with_capacity(RECORDS_AT as usize + 256);
     out.extend_from_slice(&MAGIC);

@@ -1,7 +1,8 @@
 //! A disk in memory that can lose power.
 //!
-//! The disk tells written data from synced data. At a crash, each unsynced page survives or is lost at random, and a prefix of
-//! the folder's unsynced changes survives. The disk can also run full, or lose power at the n-th change.
+//! The disk tells written data from synced data. At a crash, each unsynced page survives or is lost
+//! at random, and a prefix of the folder's unsynced changes survives. The disk can also run full,
+//! or lose power at the n-th change.
 
 use super::disk::{Disk, File};
 use parking_lot::Mutex;
@@ -59,7 +60,8 @@ impl SimulatedDisk {
         self.inner.lock().full_after_bytes = Some(bytes);
     }
 
-    /// Makes all later syncs of files fail. As on a real disk, earlier writes may or may not survive.
+    /// Makes all later syncs of files fail. As on a real disk, earlier writes may or may not
+    /// survive.
     pub fn fail_syncs(&self) {
         self.inner.lock().syncs_fail = true;
     }
@@ -107,7 +109,8 @@ impl SimulatedDisk {
     }
 }
 
-/// Returns a file's content after a crash. Each page is either old or new, and the size lies between the old and the new size.
+/// Returns a file's content after a crash. Each page is either old or new, and the size lies
+/// between the old and the new size.
 fn survivor(content: &Content, rng: &mut impl Rng) -> Content {
     if content.live == content.durable {
         return Content { live: content.live.clone(), durable: content.live.clone() };

@@ -98,7 +98,12 @@ fn a_purge_removes_whole_segments_and_keeps_the_vote() {
     let before = disk.list().unwrap();
     now(|done| log.purge(id(1, 60), done)).unwrap();
     let after = disk.list().unwrap();
-    assert!(before.len() > 5 && after.len() < before.len() / 2 + 1, "{} → {}", before.len(), after.len());
+    assert!(
+        before.len() > 5 && after.len() < before.len() / 2 + 1,
+        "{} → {}",
+        before.len(),
+        after.len()
+    );
     assert_eq!(indexes(&log), (61..100).collect::<Vec<_>>());
     drop(log);
     let log = open(&disk).unwrap();
@@ -149,7 +154,11 @@ impl Model {
         match rng.random_range(0..12) {
             0 => {
                 *term += 1;
-                Step::Vote(Vote { term: *term, node: rng.random_range(1..4), committed: rng.random() })
+                Step::Vote(Vote {
+                    term: *term,
+                    node: rng.random_range(1..4),
+                    committed: rng.random(),
+                })
             }
             1 if !self.entries.is_empty() => {
                 *term += 1;
@@ -165,7 +174,9 @@ impl Model {
             _ => {
                 let count = rng.random_range(1..4);
                 Step::Append(
-                    (next..next + count).map(|i| entry(*term, i, rng.random_range(0..900))).collect(),
+                    (next..next + count)
+                        .map(|i| entry(*term, i, rng.random_range(0..900)))
+                        .collect(),
                 )
             }
         }
@@ -216,8 +227,15 @@ fn perform(log: &Log, step: &Step) -> Result<(), Error> {
     }
 }
 
-/// Runs random steps until the disk fails or `steps_max` is reached. Returns the interrupted step, if any.
-fn work(log: &Log, model: &mut Model, term: &mut u64, steps_max: usize, rng: &mut StdRng) -> Option<Step> {
+/// Runs random steps until the disk fails or `steps_max` is reached. Returns the interrupted step,
+/// if any.
+fn work(
+    log: &Log,
+    model: &mut Model,
+    term: &mut u64,
+    steps_max: usize,
+    rng: &mut StdRng,
+) -> Option<Step> {
     for _ in 0..steps_max {
         let step = model.random_step(term, rng);
         match perform(log, &step) {
@@ -251,10 +269,14 @@ fn power_loss_at_any_moment_loses_nothing_that_was_acknowledged() {
             let under_way = work(&log, &mut model, &mut term, 200, &mut rng);
             drop(log);
             disk = disk.crash(&mut rng);
-            let log = open(&disk).unwrap_or_else(|error| panic!("seed {seed} life {life}: {error}"));
+            let log =
+                open(&disk).unwrap_or_else(|error| panic!("seed {seed} life {life}: {error}"));
             let found = Model::of(&log);
             let allowed = model.allowed(under_way.as_ref());
-            assert!(allowed.contains(&found), "seed {seed} life {life}:\n{found:?}\nis none of\n{allowed:?}");
+            assert!(
+                allowed.contains(&found),
+                "seed {seed} life {life}:\n{found:?}\nis none of\n{allowed:?}"
+            );
             model = found;
         }
     }
@@ -288,7 +310,8 @@ fn damage(disk: &SimulatedDisk, rng: &mut StdRng) -> String {
     what
 }
 
-/// After a kill, the whole log is recorded as synced, so any damage must be harmless or reported as an error.
+/// After a kill, the whole log is recorded as synced, so any damage must be harmless or reported as
+/// an error.
 #[test]
 fn damage_after_a_kill_is_an_error_or_harmless() {
     let mut errors = 0;
@@ -315,7 +338,8 @@ fn damage_after_a_kill_is_an_error_or_harmless() {
             ) => errors += 1,
             Err(error) => panic!("seed {seed}: {what}: {error}"),
             Ok(log) => {
-                // The commit position may be lost, because the log does not guarantee its durability.
+                // The commit position may be lost, because the log does not guarantee its
+                // durability.
                 assert_eq!(Model::of(&log), model, "seed {seed}: {what}");
                 harmless += 1;
             }
@@ -324,7 +348,8 @@ fn damage_after_a_kill_is_an_error_or_harmless() {
     assert!(errors > 200 && harmless > 20, "{errors} errors, {harmless} harmless");
 }
 
-/// After a power loss, the last batch may not be recorded as synced yet. Only damage in that batch may be treated as a torn write.
+/// After a power loss, the last batch may not be recorded as synced yet. Only damage in that batch
+/// may be treated as a torn write.
 #[test]
 fn damage_after_power_loss_costs_at_most_the_last_batch_or_is_an_error() {
     let mut cut = 0;
@@ -392,7 +417,8 @@ fn the_errors_name_file_and_offset() {
     assert_eq!(open(&newer).unwrap_err(), Error::NewerFormat { found: 9, supported: 1 });
 }
 
-/// The log must not retry a failed sync: the kernel may have dropped the dirty pages, so a success would prove nothing.
+/// The log must not retry a failed sync: the kernel may have dropped the dirty pages, so a success
+/// would prove nothing.
 #[test]
 fn a_failed_sync_ends_the_log_and_what_was_acknowledged_stays() {
     let disk = SimulatedDisk::new();
@@ -406,7 +432,10 @@ fn a_failed_sync_ends_the_log_and_what_was_acknowledged_stays() {
     assert!(!error.is_full());
     let vote = Vote { term: 9, node: 1, committed: false };
     let refused = now(|done| log.save_vote(vote, done));
-    assert!(matches!(&refused, Err(Error::Failed(why)) if why.contains("could not sync")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(Error::Failed(why)) if why.contains("could not sync")),
+        "{refused:?}"
+    );
     drop(log);
     let mut rng = StdRng::seed_from_u64(5);
     for _ in 0..50 {

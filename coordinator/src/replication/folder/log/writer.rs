@@ -1,4 +1,5 @@
-//! The log's only writer. It stores the queued requests with one `write` and one sync, and then answers them.
+//! The log's only writer. It stores the queued requests with one `write` and one sync, and then
+//! answers them.
 
 use super::disk::Disk;
 use super::index::{Index, RecordLocation};
@@ -13,8 +14,8 @@ use std::time::Duration;
 
 /// The approximate size limit of one batch.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// After this idle time, the synced offset in the segment's header is made durable too. Damage to an idle log then cannot be mistaken for a
-/// torn write.
+/// After this idle time, the synced offset in the segment's header is made durable too. Damage to
+/// an idle log then cannot be mistaken for a torn write.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// One write request: records that are written together.
@@ -39,7 +40,8 @@ pub(super) struct Writer {
     pub disk: Arc<dyn Disk>,
     pub shared: Arc<Shared>,
     pub current: Current,
-    /// The log's state as of the last written record, without entries. The shared index also includes queued records.
+    /// The log's state as of the last written record, without entries. The shared index also
+    /// includes queued records.
     pub written: Index,
     pub segments: Segments,
     pub segment_bytes: u64,
@@ -75,8 +77,8 @@ impl Writer {
         }
     }
 
-    /// Writes a batch and answers it. After a failure every request is refused, because a failed sync leaves the file's content
-    /// unknown.
+    /// Writes a batch and answers it. After a failure every request is refused, because a failed
+    /// sync leaves the file's content unknown.
     pub fn process(&mut self, batch: Vec<Op>) {
         let result = match self.shared.failure() {
             Some(failure) => Err(failure),
@@ -105,12 +107,18 @@ impl Writer {
                 let size = (bytes.len() - start) as u32;
                 let greatest = self.segments.entry(self.current.number).or_default();
                 *greatest = (*greatest).max(Some(entry.id.index));
-                places.push((entry.id, RecordLocation { segment: self.current.number, offset, size }));
+                places.push((
+                    entry.id,
+                    RecordLocation { segment: self.current.number, offset, size },
+                ));
             }
         }
         let current = &mut self.current;
         let name = segment::file_name(current.number);
-        current.file.write_at(current.end, &bytes).map_err(|error| io_error(&name, "append to", error))?;
+        current
+            .file
+            .write_at(current.end, &bytes)
+            .map_err(|error| io_error(&name, "append to", error))?;
         current.end += bytes.len() as u64;
         current.chain = chain;
         self.shared.counters.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -118,13 +126,15 @@ impl Writer {
             self.sync()?;
         }
         self.shared.placed(&places);
-        if batch.iter().flat_map(|op| &op.records).any(|record| matches!(record, Record::Purge(_))) {
+        if batch.iter().flat_map(|op| &op.records).any(|record| matches!(record, Record::Purge(_)))
+        {
             self.remove_old_segments()?;
         }
         Ok(())
     }
 
-    /// Syncs the file, then writes the synced offset to the segment's header. That offset itself becomes durable with the next sync.
+    /// Syncs the file, then writes the synced offset to the segment's header. That offset itself
+    /// becomes durable with the next sync.
     fn sync(&mut self) -> Result<(), Error> {
         let current = &mut self.current;
         let name = segment::file_name(current.number);
@@ -143,7 +153,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs all data, and the synced offset in the segment's header. Called when the writer is idle.
+    /// Syncs all data, and the synced offset in the segment's header. Called when the writer is
+    /// idle.
     pub fn settle(&mut self) {
         if self.shared.failure().is_some() {
             return;
@@ -163,8 +174,12 @@ impl Writer {
     /// Starts a new segment, and makes it durable before the old segment is sealed.
     fn roll(&mut self) -> Result<(), Error> {
         self.sync()?;
-        let next =
-            recover::create(&*self.disk, self.current.number + 1, self.current.chain, self.written.state())?;
+        let next = recover::create(
+            &*self.disk,
+            self.current.number + 1,
+            self.current.chain,
+            self.written.state(),
+        )?;
         self.move_mark(true)?;
         let name = segment::file_name(self.current.number);
         self.current.file.sync().map_err(|error| io_error(&name, "sync", error))?;
@@ -174,7 +189,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the oldest segments that hold no entry above the purged position, which is durable by now.
+    /// Removes the oldest segments that hold no entry above the purged position, which is durable
+    /// by now.
     fn remove_old_segments(&mut self) -> Result<(), Error> {
         let purged = self.written.state().purged.map(|id| id.index);
         let old: Vec<u64> = self

@@ -1,4 +1,5 @@
-//! The history for the log `version-12/new`: the raise to version 12, and the commands, rows and rules that this version added.
+//! The history for the log `version-12/new`: the raise to version 12, and the commands, rows and
+//! rules that this version added.
 
 mod folders;
 mod gangs;
@@ -88,7 +89,8 @@ fn count_rows(w: &World, table: Table) -> usize {
     w.rows.keys().filter(|key| keys::split(key).is_some_and(|(_, found, _)| found == table)).count()
 }
 
-/// Two jobs run across the raise. The preemptible job keeps its old rules, and the multi-node job ends by the new ones.
+/// Two jobs run across the raise. The preemptible job keeps its old rules, and the multi-node job
+/// ends by the new ones.
 fn raise(w: &mut World) {
     let (lab, [node, first, second]) = Lab::new(w, "raise");
     let wide = gangs::add(w, lab.spec("wide", cores(2)));
@@ -113,7 +115,10 @@ fn raise(w: &mut World) {
     let later = lab.task(w, "later", cores(4));
     w.ok(Action::MakeRoom { job: w.record(later).job, attempts });
     w.obey();
-    assert_eq!([old, new].map(|task| w.cluster.restart_cause(task)), [None, Some(RestartCause::Preempted)]);
+    assert_eq!(
+        [old, new].map(|task| w.cluster.restart_cause(task)),
+        [None, Some(RestartCause::Preempted)]
+    );
 
     gangs::end_command(w, wide, exited(0));
     assert!(w.cluster.is_exit_unconfirmed(wide));

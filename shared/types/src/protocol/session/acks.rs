@@ -5,8 +5,8 @@ const ACK_AFTER_MS: u64 = 250;
 /// An acknowledgement is sent at once when this many messages await it.
 const ACK_AT_COUNT: u64 = 512;
 
-/// Gathers acknowledgements, so that a busy side sends a few a second instead of one for each message. The delay only costs memory at the
-/// peer.
+/// Gathers acknowledgements, so that a busy side sends a few a second instead of one for each
+/// message. The delay only costs memory at the peer.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Acks {
     level: u64,

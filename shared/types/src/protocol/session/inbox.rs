@@ -13,20 +13,26 @@ pub enum Accept {
 
 /// Tracks the sequence numbers of incoming messages.
 ///
-/// All messages up to `received` have arrived. All messages up to `durable` have a durable effect, so the sender may drop them. Messages
-/// become durable in any order.
+/// All messages up to `received` have arrived. All messages up to `durable` have a durable effect,
+/// so the sender may drop them. Messages become durable in any order.
 #[derive(Debug)]
 pub struct Inbox {
     received: u64,
     durable: u64,
-    /// The numbers of messages that became durable out of order; all are in `durable + 2 ..= received`.
+    /// The numbers of messages that became durable out of order; all are in
+    /// `durable + 2 ..= received`.
     ahead: BTreeSet<u64>,
     held_max: u64,
 }
 
 impl Inbox {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { received: 0, durable: 0, ahead: BTreeSet::new(), held_max: limits.messages_max.max(1) as u64 }
+        Self {
+            received: 0,
+            durable: 0,
+            ahead: BTreeSet::new(),
+            held_max: limits.messages_max.max(1) as u64,
+        }
     }
 
     /// Checks an arriving message's number, and records a `New` message as received.
@@ -46,7 +52,8 @@ impl Inbox {
         Ok(Accept::New)
     }
 
-    /// Marks a received message's effect as durable. Returns the new level to acknowledge, if the level rose. Idempotent.
+    /// Marks a received message's effect as durable. Returns the new level to acknowledge, if the
+    /// level rose. Idempotent.
     pub fn durable(&mut self, number: u64) -> Result<Option<u64>, Error> {
         if number > self.received {
             return Err(Error::DurableBeforeReceived { number, received: self.received });

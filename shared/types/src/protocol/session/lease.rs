@@ -1,7 +1,7 @@
 //! The arithmetic of leases (architecture, hosts and leases; spec `pools-and-nodes.md` §7.2, §9.5).
 //!
-//! The invariant: **when a leader counts a host as lost, the host's own deadline has passed**, so that its tasks are dead before they are
-//! placed elsewhere. For one renewal, in real time:
+//! The invariant: **when a leader counts a host as lost, the host's own deadline has passed**, so
+//! that its tasks are dead before they are placed elsewhere. For one renewal, in real time:
 //!
 //! ```text
 //!   quorum confirmed ≤ leader answers        host sent the ping ≤ leader answers
@@ -12,13 +12,15 @@
 //!   lost     = q + lease × 1.1 + 1 s              (the leader's clock)
 //! ```
 //!
-//! The extra tenth allows for clock drift. The invariant also holds across an election: another leader is elected after `q`, and waits a
-//! lease and a tenth from there; the old one can grant nothing beyond `q + lease`.
+//! The extra tenth allows for clock drift. The invariant also holds across an election: another
+//! leader is elected after `q`, and waits a lease and a tenth from there; the old one can grant
+//! nothing beyond `q + lease`.
 //!
-//! All times are readings of the machine's own monotonic clock in milliseconds, passed in by the caller. They are never compared between
-//! machines. The host's clock must keep running during suspend (boottime), or the host would wake up trusting an expired lease. The
-//! leader's clock need not: a suspended leader only counts its hosts as lost later. Its grants still end one lease after the ping was sent,
-//! which was before the quorum was asked.
+//! All times are readings of the machine's own monotonic clock in milliseconds, passed in by the
+//! caller. They are never compared between machines. The host's clock must keep running during
+//! suspend (boottime), or the host would wake up trusting an expired lease. The leader's clock need
+//! not: a suspended leader only counts its hosts as lost later. Its grants still end one lease
+//! after the ping was sent, which was before the quorum was asked.
 
 use crate::model::HostKey;
 use crate::protocol::host::Lease;
@@ -53,8 +55,8 @@ impl LeaseClock {
         self.asked_ms = self.asked_ms.max(Some(sent_ms));
     }
 
-    /// Handles the answer to a ping, and returns whether the deadline moved. Late or outdated answers do not move it, and an answer to a
-    /// ping that was never sent is ignored.
+    /// Handles the answer to a ping, and returns whether the deadline moved. Late or outdated
+    /// answers do not move it, and an answer to a ping that was never sent is ignored.
     pub fn renewed(&mut self, lease: &Lease) -> bool {
         if Some(lease.sent_ms) > self.asked_ms {
             return false;
@@ -75,12 +77,14 @@ impl LeaseClock {
         self.deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms))
     }
 
-    /// How much longer the host keeps a session without a renewal. After half a lease without renewal, the coordinator no longer leads or
-    /// has lost its quorum, and the host needs the other half to find a new leader before its tasks must end. Short leases leave no time
-    /// for that; there a minimum wait allows for a busy machine.
+    /// How much longer the host keeps a session without a renewal. After half a lease without
+    /// renewal, the coordinator no longer leads or has lost its quorum, and the host needs the
+    /// other half to find a new leader before its tasks must end. Short leases leave no time for
+    /// that; there a minimum wait allows for a busy machine.
     pub fn patience(&self, now_ms: u64, lease_ms: u64) -> u64 {
         let patience_ms = (lease_ms / 2).max(PATIENCE_MIN_MS);
-        let renewed_ms = self.deadline_ms.map_or(now_ms, |deadline_ms| deadline_ms.saturating_sub(lease_ms));
+        let renewed_ms =
+            self.deadline_ms.map_or(now_ms, |deadline_ms| deadline_ms.saturating_sub(lease_ms));
         renewed_ms.saturating_add(patience_ms).saturating_sub(now_ms)
     }
 
@@ -107,7 +111,8 @@ struct Entry {
 }
 
 impl LeaseBook {
-    /// Creates the lease records of a newly elected leader. `lease_ms` is the longest lease that may be in force.
+    /// Creates the lease records of a newly elected leader. `lease_ms` is the longest lease that
+    /// may be in force.
     pub fn new(elected_ms: u64, lease_ms: u64) -> Self {
         Self { lease_ms, elected_ms, hosts: BTreeMap::new() }
     }
@@ -117,7 +122,8 @@ impl LeaseBook {
         self.lease_ms = lease_ms;
     }
 
-    /// Postpones the time at which each host counts as lost, in case the host has just been granted a lease of `lease_ms`.
+    /// Postpones the time at which each host counts as lost, in case the host has just been granted
+    /// a lease of `lease_ms`.
     pub fn allow_for(&mut self, now_ms: u64, lease_ms: u64) {
         let lost_ms = now_ms.saturating_add(lost_after_ms(lease_ms));
         self.hosts.values_mut().for_each(|entry| entry.lost_ms = entry.lost_ms.max(lost_ms));
@@ -127,16 +133,18 @@ impl LeaseBook {
         self.lease_ms
     }
 
-    /// Starts tracking a host, for example after an election. The previous leader may have renewed its lease until the election, so the
-    /// host gets a full lease from then, or from now if it joined later.
+    /// Starts tracking a host, for example after an election. The previous leader may have renewed
+    /// its lease until the election, so the host gets a full lease from then, or from now if it
+    /// joined later.
     pub fn watch(&mut self, host: HostKey, now_ms: u64) {
         let from_ms = now_ms.max(self.elected_ms);
         let lost_ms = from_ms.saturating_add(lost_after_ms(self.lease_ms));
         self.hosts.entry(host).or_insert(Entry { heard_ms: from_ms, lost_ms });
     }
 
-    /// Handles a host's ping at `now_ms`. `quorum_ms` is the *send* time of the last heartbeat that a quorum answered, or now for a single
-    /// coordinator. Returns the `lease_ms` to answer with; `None` if nothing can be granted, and then the ping is not to be answered.
+    /// Handles a host's ping at `now_ms`. `quorum_ms` is the *send* time of the last heartbeat that
+    /// a quorum answered, or now for a single coordinator. Returns the `lease_ms` to answer with;
+    /// `None` if nothing can be granted, and then the ping is not to be answered.
     pub fn renew(&mut self, host: HostKey, now_ms: u64, quorum_ms: u64) -> Option<u64> {
         self.watch(host, now_ms);
         let quorum_ms = quorum_ms.min(now_ms);
@@ -151,7 +159,8 @@ impl LeaseBook {
         Some(granted_ms)
     }
 
-    /// Returns the hosts without a renewal for 1.1 lease periods plus 1 s. They stay listed until they are removed or renewed.
+    /// Returns the hosts without a renewal for 1.1 lease periods plus 1 s. They stay listed until
+    /// they are removed or renewed.
     pub fn lost(&self, now_ms: u64) -> Vec<HostKey> {
         self.hosts_where(|entry| now_ms >= entry.lost_ms)
     }
@@ -223,7 +232,8 @@ mod tests {
             [1_000, 30_999, 31_000, 99_000].map(|now| clock.patience(now, LEASE_MS)),
             [30_000, 1, 0, 0]
         );
-        // A leader that has lost its quorum grants only the rest of the lease, which does not count as a renewal.
+        // A leader that has lost its quorum grants only the rest of the lease, which does not count
+        // as a renewal.
         clock.asked(25_000);
         clock.renewed(&lease(25_000, 37_000));
         assert_eq!(clock.patience(25_000, LEASE_MS), 7_000);
@@ -304,12 +314,14 @@ mod tests {
     }
 
     proptest! {
-        /// Checks the lease invariant across a change of leader, with clocks that have different origins and drift by up to 3 %.
+        /// Checks the lease invariant across a change of leader, with clocks that have different
+        /// origins and drift by up to 3 %.
         #[test]
         fn a_lost_host_has_stopped_before(
             lease_ms in 300_u64..100_000,
             speeds in prop::array::uniform3(970_u64..=1_030),
-            // For each ping: its real time, the network delays of the ping and its answer, and the age of the quorum.
+            // For each ping: its real time, the network delays of the ping and its answer, and the
+            // age of the quorum.
             pings in prop::collection::vec((0_u64..300_000, 0_u64..20_000, 0_u64..20_000, 0_u64..30_000), 1..12),
             elected_at in 0_u64..300_000,
         ) {
@@ -332,7 +344,8 @@ mod tests {
                 }
                 let _arrives_at = answered + back;
             }
-            // Step through real time, and check that the host has stopped whenever a leader counts it as lost.
+            // Step through real time, and check that the host has stopped whenever a leader counts
+            // it as lost.
             for at in (0..600_000).step_by(97) {
                 let stopped = deadline_by_old.is_none_or(|deadline| host_clock(at) >= deadline);
                 prop_assert!(stopped || !new.lost(new_clock(at)).contains(&host), "new leader at {at}");

@@ -34,8 +34,9 @@ impl<M> Outbox<M> {
         Self { waiting: VecDeque::new(), acknowledged: 0, bytes: 0, limits }
     }
 
-    /// Queues a message and returns its sequence number. `size_bytes` counts against the size limit. An empty outbox takes any message, so
-    /// that a large one cannot be stuck for ever; the frame limit bounds it.
+    /// Queues a message and returns its sequence number. `size_bytes` counts against the size
+    /// limit. An empty outbox takes any message, so that a large one cannot be stuck for ever; the
+    /// frame limit bounds it.
     pub fn push(&mut self, message: M, size_bytes: u64) -> Result<u64, Full<M>> {
         let fits = self.waiting.len() < self.limits.messages_max
             && self.bytes.saturating_add(size_bytes) <= self.limits.bytes_max;
@@ -64,10 +65,14 @@ impl<M> Outbox<M> {
     /// The unacknowledged messages with their numbers, in order, for resending after a reconnect.
     pub fn unacked(&self) -> impl ExactSizeIterator<Item = (u64, &M)> {
         let first = self.acknowledged + 1;
-        self.waiting.iter().enumerate().map(move |(index, waiting)| (first + index as u64, &waiting.message))
+        self.waiting
+            .iter()
+            .enumerate()
+            .map(move |(index, waiting)| (first + index as u64, &waiting.message))
     }
 
-    /// Returns the unacknowledged message with this number, so that a sender can send each message once without copying it.
+    /// Returns the unacknowledged message with this number, so that a sender can send each message
+    /// once without copying it.
     pub fn get(&self, number: u64) -> Option<&M> {
         let index = number.checked_sub(self.acknowledged + 1)?;
         self.waiting.get(usize::try_from(index).ok()?).map(|waiting| &waiting.message)

@@ -157,8 +157,9 @@ fn a_handshake_that_breaks_off_never_joins_what_does_not_belong_together() {
     shake_hands(&mut host, &mut leader, 1);
     let number = host.outbox.push(10, 1).unwrap();
     leader.inbox.accept(number).unwrap();
-    // A second process with the host's identity takes over the session. Then the first process reconnects, but the leader's answer is lost.
-    // So that process still holds session 1, while the leader has restarted its numbering.
+    // A second process with the host's identity takes over the session. Then the first process
+    // reconnects, but the leader's answer is lost. So that process still holds session 1, while the
+    // leader has restarted its numbering.
     let mut intruder: Session<u32> = Session::new(LIMITS);
     shake_hands(&mut intruder, &mut leader, 2);
     leader.on_offer(host.offer(), SessionId(3)).unwrap();
@@ -188,7 +189,8 @@ enum Wire {
     Ack(u64),
 }
 
-/// One side of the session, with the messages that it has sent, has received, and still has to make durable.
+/// One side of the session, with the messages that it has sent, has received, and still has to make
+/// durable.
 #[derive(Debug)]
 struct Side {
     session: Session<u32>,
@@ -215,7 +217,8 @@ impl Side {
     }
 
     fn say(&mut self, out: &mut VecDeque<Wire>) {
-        // Send nothing yet: messages cannot be numbered before the first handshake creates a session.
+        // Send nothing yet: messages cannot be numbered before the first handshake creates a
+        // session.
         if self.session.id().is_none() {
             return;
         }
@@ -242,7 +245,9 @@ impl Side {
         match resumed {
             Resumed::Continued => {
                 out.push_back(Wire::Ack(self.session.inbox.durable_level()));
-                out.extend(self.session.outbox.unacked().map(|(number, m)| Wire::Message(number, *m)));
+                out.extend(
+                    self.session.outbox.unacked().map(|(number, m)| Wire::Message(number, *m)),
+                );
             }
             Resumed::Restarted { unacknowledged } => {
                 self.restarts += 1;
@@ -289,7 +294,8 @@ enum Step {
     LeaderSettles(usize),
     /// The stream breaks and loses all frames in flight, and a new stream opens.
     Break,
-    /// Another coordinator leads: the leader's session state is lost, but its durable messages remain.
+    /// Another coordinator leads: the leader's session state is lost, but its durable messages
+    /// remain.
     LeaderChanges,
 }
 
@@ -363,15 +369,17 @@ impl World {
     /// Runs both sides over a stable link until no work is left.
     fn come_to_rest(&mut self) {
         for _ in 0..100 {
-            for step in [Step::ToHost, Step::ToLeader, Step::HostSettles(0), Step::LeaderSettles(0)] {
+            for step in [Step::ToHost, Step::ToLeader, Step::HostSettles(0), Step::LeaderSettles(0)]
+            {
                 self.step(step);
             }
         }
     }
 }
 
-/// The leader may start a session whose answer is lost. Until both sides share a session, the host sends nothing and the leader's messages
-/// are handed back. So the leader starts sending only after the first handshake.
+/// The leader may start a session whose answer is lost. Until both sides share a session, the host
+/// sends nothing and the leader's messages are handed back. So the leader starts sending only after
+/// the first handshake.
 fn after_first_handshake() -> World {
     let mut world = World::new();
     world.step(Step::ToLeader);
@@ -407,7 +415,8 @@ proptest! {
     ) {
         let mut world = after_first_handshake();
         for step in steps {
-            // Skip the leader's messages: a leader sends only to a host that has completed the handshake.
+            // Skip the leader's messages: a leader sends only to a host that has completed the
+            // handshake.
             if !matches!(step, Step::LeaderSays) {
                 world.step(step);
             }

@@ -40,7 +40,9 @@ impl Mail {
                 && text.matches('@').count() <= 1
         };
         match self.to.iter().find(|text| !is_address(text)) {
-            Some(text) => Err(format!("{text:?} is no mail address; write it like anna@example.org")),
+            Some(text) => {
+                Err(format!("{text:?} is no mail address; write it like anna@example.org"))
+            }
             None if (1..=ADDRESSES_MAX).contains(&self.to.len()) => Ok(()),
             None => Err(format!("a mail goes to 1 to {ADDRESSES_MAX} addresses")),
         }
@@ -50,8 +52,8 @@ impl Mail {
     pub fn message(&self, subject: &str, body: &str) -> String {
         let to = self.to.join(",\n ");
         format!(
-            "To: {to}\nSubject: {subject}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
-             Content-Type: text/plain; charset=utf-8\n\n{body}\n"
+            "To: {to}\nSubject: {subject}\nAuto-Submitted: auto-generated\nMIME-Version: \
+             1.0\nContent-Type: text/plain; charset=utf-8\n\n{body}\n"
         )
     }
 }
@@ -62,8 +64,13 @@ mod tests {
 
     #[test]
     fn only_addresses_pass() {
-        let passes = |text: &str| Mail { to: vec![text.to_owned()], ..Mail::default() }.check().is_ok();
+        let passes =
+            |text: &str| Mail { to: vec![text.to_owned()], ..Mail::default() }.check().is_ok();
         assert!(["anna", "o'neil+jobs@lab.example.org"].into_iter().all(passes));
-        assert!(!["", "-X/tmp/log", "|sh", "/etc/x", "a\nBcc: b", "a b", "<you>"].into_iter().any(passes));
+        assert!(
+            !["", "-X/tmp/log", "|sh", "/etc/x", "a\nBcc: b", "a b", "<you>"]
+                .into_iter()
+                .any(passes)
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! The records of a job's steps. Each `srun` appends a record to a log in the task's directory when its step starts, and another when it
-//! ends. So a step needs no coordinator. The worker reports the records with the end of the task.
+//! The records of a job's steps. Each `srun` appends a record to a log in the task's directory when
+//! its step starts, and another when it ends. So a step needs no coordinator. The worker reports
+//! the records with the end of the task.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -9,10 +10,12 @@ pub const FOLDER: &str = "slurm-steps";
 /// The log of step records, relative to the task's directory.
 pub const LOG: &str = "slurm-steps/log";
 pub const PIPE_END: &str = ".signals";
-/// The maximum size of a step log that the cluster stores. A longer log is read from the task's machine.
+/// The maximum size of a step log that the cluster stores. A longer log is read from the task's
+/// machine.
 pub const REPORTED_BYTES_MAX: u64 = 48 << 10;
 
-/// The pipe of a running step. Its `srun` reads each byte as a signal number to send to the step's tasks.
+/// The pipe of a running step. Its `srun` reads each byte as a signal number to send to the step's
+/// tasks.
 pub fn signal_pipe(step: u64) -> String {
     format!("{FOLDER}/{step}{PIPE_END}")
 }
@@ -43,7 +46,8 @@ pub struct StepEnd {
     pub cause: StepCause,
     pub user_ms: u64,
     pub kernel_ms: u64,
-    /// The total and the kernel CPU time on the job's other machines. The script's own usage does not include them.
+    /// The total and the kernel CPU time on the job's other machines. The script's own usage does
+    /// not include them.
     pub elsewhere_ms: (u64, u64),
     /// The peak memory of the largest process.
     pub peak_kib: u64,
@@ -59,8 +63,9 @@ pub enum StepCause {
     Memory,
 }
 
-/// The record that a job exceeded its memory on one machine. The keeper writes it to a file in the task's directory.
-/// `srun` copies the file to the first machine, whose worker reports the job's end.
+/// The record that a job exceeded its memory on one machine. The keeper writes it to a file in the
+/// task's directory. `srun` copies the file to the first machine, whose worker reports the job's
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OverMemory {
@@ -112,7 +117,9 @@ impl ReportedSteps {
 
 /// The latest record of each step, in order. Skips a line that is still being written.
 pub fn read_log(log: &[u8]) -> Vec<StepRecord> {
-    let records = log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
-    let latest: BTreeMap<u64, StepRecord> = records.map(|step: StepRecord| (step.number, step)).collect();
+    let records =
+        log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
+    let latest: BTreeMap<u64, StepRecord> =
+        records.map(|step: StepRecord| (step.number, step)).collect();
     latest.into_values().collect()
 }

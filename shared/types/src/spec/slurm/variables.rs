@@ -1,4 +1,5 @@
-//! Slurm's environment variables for a job. Some are set only if their option was given, because programs test for their presence.
+//! Slurm's environment variables for a job. Some are set only if their option was given, because
+//! programs test for their presence.
 
 use super::Order;
 use crate::typed::hostlist;
@@ -7,16 +8,19 @@ use crate::typed::hostlist;
 pub const PROCESS_ID: &str = "SLURM_TASK_PID";
 /// The default value of `TMPDIR`.
 pub const TMPDIR: &str = "/tmp";
-/// The prefixes, after `SLURM_`, of the variables that describe a job or a step. Other variables, such as `SLURM_TMPDIR`, belong to the
-/// user.
-const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID MEM_PER_ NNODES NODE NPROCS NTASKS \
-                       OVERCOMMIT PROCID RESTART_COUNT SRUN_ STEP SUBMIT_ TASK";
+/// The prefixes, after `SLURM_`, of the variables that describe a job or a step. Other variables,
+/// such as `SLURM_TMPDIR`, belong to the user.
+const OF_JOBS: &str = "ARRAY_ CLUSTER_NAME CPUS_ DISTRIBUTION GPUS GTIDS JOB LAUNCH_ LOCALID \
+                       MEM_PER_ NNODES NODE NPROCS NTASKS OVERCOMMIT PROCID RESTART_COUNT SRUN_ \
+                       STEP SUBMIT_ TASK";
 /// The name prefix of the variables that one `srun` passes to another `srun`.
 pub const OF_SRUN: &str = "LOTE_STEP_";
 /// The time limit that is reported for a job without one: a year, as in Slurm.
 const LIMIT_S: u64 = 365 * 86_400;
-/// Defaults, which the user's own values replace. On one node `mpirun` needs no `srun`, which may be missing from the `PATH`.
-const USUAL: [(&str, &str); 3] = [("TMPDIR", TMPDIR), ("OMPI_MCA_plm", NO_SRUN), ("PRTE_MCA_plm", NO_SRUN)];
+/// Defaults, which the user's own values replace. On one node `mpirun` needs no `srun`, which may
+/// be missing from the `PATH`.
+const USUAL: [(&str, &str); 3] =
+    [("TMPDIR", TMPDIR), ("OMPI_MCA_plm", NO_SRUN), ("PRTE_MCA_plm", NO_SRUN)];
 const NO_SRUN: &str = "^slurm";
 
 /// The facts that are known only on the machine where the job runs.
@@ -41,7 +45,8 @@ pub struct Here {
 }
 
 impl Here {
-    /// Fills the fields that come from the worker's task variables. The caller sets the remaining fields.
+    /// Fills the fields that come from the worker's task variables. The caller sets the remaining
+    /// fields.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Here {
         let text = |name: &str| variable(name).unwrap_or_default();
         Here {
@@ -49,9 +54,17 @@ impl Here {
             cluster: text("AZ_BATCH_ACCOUNT_NAME"),
             task: text("AZ_BATCH_TASK_ID"),
             restarts: text("LOTE_RESTARTS").parse().unwrap_or(0),
-            gpus: text("LOTE_GPUS").split(',').filter(|gpu| !gpu.is_empty()).map(str::to_owned).collect(),
+            gpus: text("LOTE_GPUS")
+                .split(',')
+                .filter(|gpu| !gpu.is_empty())
+                .map(str::to_owned)
+                .collect(),
             cores: text("LOTE_CORE_COUNT").parse().unwrap_or(0),
-            set: USUAL.iter().map(|(name, _)| *name).filter(|name| variable(name).is_some()).collect(),
+            set: USUAL
+                .iter()
+                .map(|(name, _)| *name)
+                .filter(|name| variable(name).is_some())
+                .collect(),
             ..Here::default()
         }
     }
@@ -62,7 +75,8 @@ pub fn spread(tasks: u32, hosts: u32) -> Vec<u32> {
     (0..hosts).map(|place| tasks / hosts + u32::from(place < tasks % hosts)).collect()
 }
 
-/// Distributes the tasks as evenly as the hosts' `rooms` allow. Tasks for which no host has room are spread evenly.
+/// Distributes the tasks as evenly as the hosts' `rooms` allow. Tasks for which no host has room
+/// are spread evenly.
 pub fn spread_within(tasks: u32, rooms: &[u32]) -> Vec<u32> {
     let mut smallest_first: Vec<usize> = (0..rooms.len()).rev().collect();
     smallest_first.sort_by_key(|host| rooms[*host]);
@@ -103,7 +117,8 @@ pub fn is_for_one_node(name: &str, value: &str) -> bool {
     value == NO_SRUN && USUAL.contains(&(name, value))
 }
 
-/// The facts about a job that its [`Order`] leaves open. The ids are text, because `lote job submit` has no numbers for them.
+/// The facts about a job that its [`Order`] leaves open. The ids are text, because
+/// `lote job submit` has no numbers for them.
 #[derive(Debug)]
 pub struct JobFacts {
     pub job_id: String,
@@ -123,9 +138,12 @@ pub fn of_job(order: &Order, here: &Here) -> Vec<(&'static str, String)> {
     } else {
         (order.cpus / nodes, order.gpus)
     };
-    let knows_hosts = here.cores_of_hosts.len() == nodes as usize && !here.cores_of_hosts.contains(&0);
+    let knows_hosts =
+        here.cores_of_hosts.len() == nodes as usize && !here.cores_of_hosts.contains(&0);
     let facts = JobFacts {
-        job_id: index.map_or(order.number, |index| order.element_number(order.number, index)).to_string(),
+        job_id: index
+            .map_or(order.number, |index| order.element_number(order.number, index))
+            .to_string(),
         array_ids: index.map(|index| (order.number.to_string(), index.to_string())),
         cores_per_node: if knows_hosts {
             here.cores_of_hosts.clone()
@@ -179,7 +197,8 @@ fn tasks_per_node(order: &Order, asked: Option<u32>, cores: &[u32]) -> Vec<u32> 
     }
 }
 
-/// The variables that describe what a job has asked for. They do not depend on where, when and as whom it runs.
+/// The variables that describe what a job has asked for. They do not depend on where, when and as
+/// whom it runs.
 pub fn of_request(order: &Order, facts: JobFacts) -> Vec<(&'static str, String)> {
     let nodes = order.nodes.max(1);
     let asked = order.ntasks.or(order.ntasks_per_node.map(|tasks| tasks.saturating_mul(nodes)));
@@ -295,7 +314,8 @@ mod tests {
         let order = Order {
             number: 12,
             array: Some(
-                Array { min: 0, max: 8, step: 4, count: 3, most: None, first_number: 1 << 30 }.into(),
+                Array { min: 0, max: 8, step: 4, count: 3, most: None, first_number: 1 << 30 }
+                    .into(),
             ),
             ntasks_per_node: Some(2),
             cpus_per_task: Some(3),
@@ -338,8 +358,13 @@ mod tests {
             (false, Some(4), Some(2), vec![6, 2], "3,1"),
             (false, Some(5), None, vec![1, 1], "3,2"),
         ] {
-            let order =
-                Order { is_exclusive, ntasks, cpus_per_task, nodes: cores.len() as u32, ..Order::default() };
+            let order = Order {
+                is_exclusive,
+                ntasks,
+                cpus_per_task,
+                nodes: cores.len() as u32,
+                ..Order::default()
+            };
             let set = set(&order, &Here { cores_of_hosts: cores.clone(), ..here("1") });
             assert_eq!(set["SLURM_TASKS_PER_NODE"], expected, "{order:?}");
             assert_eq!(set["SLURM_JOB_CPUS_PER_NODE"], per_node(&cores));

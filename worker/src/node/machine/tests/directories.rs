@@ -21,7 +21,8 @@ impl Bench {
         while let Some(at) = self.next_tick().filter(|at| *at <= until) {
             self.ms = 1_000 + at;
             let effects = self.machine.on_time(self.now());
-            let asks = |effect: &Effect| matches!(effect, Effect::Tell(HostMessage::HaveJobsEnded { .. }));
+            let asks =
+                |effect: &Effect| matches!(effect, Effect::Tell(HostMessage::HaveJobsEnded { .. }));
             times.extend(effects.iter().any(asks).then_some(at));
         }
         times
@@ -89,14 +90,20 @@ fn directories_of_tasks_that_nobody_knows_any_more_go() {
     let mut bench = Bench::ready(2);
     bench.chunk(10, vec![launch(1, 1), launch(2, 1)], &["start 1", "start 2"]);
     bench.ends(500, 1, exited(0), &["remember 1", "report 1=0 2+"]);
-    // The leader that granted the node already knows its directories, so the node does not report them.
+    // The leader that granted the node already knows its directories, so the node does not report
+    // them.
     bench.tick(3_000, &[]);
     let keep = BTreeSet::from([attempt(2)]);
-    bench.check(3_100, |m, now| m.on_session(now, &keep, true), &["Ready", "report 1=0 2+", "ask 2"]);
+    bench.check(
+        3_100,
+        |m, now| m.on_session(now, &keep, true),
+        &["Ready", "report 1=0 2+", "ask 2"],
+    );
     assert_eq!(bench.next_tick(), Some(4_100));
     bench.tick(4_099, &[]);
     bench.tick(4_100, &["kept 1"]);
-    // The node ignores `Forget` for a directory that is in use and for a task that it does not know.
+    // The node ignores `Forget` for a directory that is in use and for a task that it does not
+    // know.
     bench.check(4_200, |m, now| m.on_forget(now, vec![TaskKey(2), TaskKey(9)]), &[]);
     bench.check(4_300, |m, now| m.on_forget(now, vec![TaskKey(1)]), &["remove t1", "remember 1"]);
     bench.ends(5_000, 2, exited(0), &["remember 1", "report 2=0"]);
@@ -106,7 +113,10 @@ fn directories_of_tasks_that_nobody_knows_any_more_go() {
 
     // More directories than fit into one message.
     (10..1_510).for_each(|n| {
-        bench.machine.retention.keep(place(n), RetainedDirectory { task: TaskKey(n), expires: None })
+        bench
+            .machine
+            .retention
+            .keep(place(n), RetainedDirectory { task: TaskKey(n), expires: None })
     });
     bench.tick(7_204_100, &["kept 1000"]);
     bench.tick(7_205_100, &["kept 501"]);
@@ -122,11 +132,14 @@ fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retentio
     let kept_ms = lote_shared::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
     let mut retention = Retention::default();
     let now = Timestamp(EPOCH);
-    // Four directories: two of kept jobs (30 days and 1 day old), one with an ordinary expiry, and one that never expires.
+    // Four directories: two of kept jobs (30 days and 1 day old), one with an ordinary expiry, and
+    // one that never expires.
     let ends = [Some(kept_ms - 30 * DAY_MS), Some(kept_ms - DAY_MS), Some(DAY_MS), None];
     for (n, ms) in (1..).zip(ends) {
-        retention
-            .keep(place(n), RetainedDirectory { task: TaskKey(n), expires: ms.map(|ms| now.plus_ms(ms)) });
+        retention.keep(
+            place(n),
+            RetainedDirectory { task: TaskKey(n), expires: ms.map(|ms| now.plus_ms(ms)) },
+        );
     }
     assert_eq!(retention.give_up_kept(now, 10), [place(1)]);
     assert_eq!(retention.give_up_kept(now, 10), []);

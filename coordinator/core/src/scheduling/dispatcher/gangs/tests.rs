@@ -70,13 +70,15 @@ fn two_that_do_not_fit_together_come_one_after_the_other() {
     assert!(has_nodes(&rig, tasks[1]));
 }
 
-/// Simulates up to `seconds` seconds, finishing at most one single-node task per second. Returns the second at which `until` held.
+/// Simulates up to `seconds` seconds, finishing at most one single-node task per second. Returns
+/// the second at which `until` held.
 fn in_a_busy_pool(rig: &mut Rig, seconds: u64, until: impl Fn(&Rig) -> bool) -> Option<u64> {
     for second in 0..seconds {
         let singles = rig.w.job_record("singles").key;
         let is_due = |task: &&TaskRecord| {
             let started = task.started.filter(|_| matches!(task.place, TaskPlace::Running { .. }));
-            task.job == singles && started.is_some_and(|started| rig.w.now.since_ms(started) >= 3_000)
+            task.job == singles
+                && started.is_some_and(|started| rig.w.now.since_ms(started) >= 3_000)
         };
         let running = rig.w.cluster.all_tasks().find(is_due).map(|task| task.key);
         if let Some(task) = running {
@@ -86,7 +88,8 @@ fn in_a_busy_pool(rig: &mut Rig, seconds: u64, until: impl Fn(&Rig) -> bool) -> 
         rig.step();
         // Idle nodes start a prefetched task.
         for node in rig.w.nodes("p") {
-            let waiting: Vec<_> = rig.w.cluster.attempts_on(node).filter(|held| !held.started).collect();
+            let waiting: Vec<_> =
+                rig.w.cluster.attempts_on(node).filter(|held| !held.started).collect();
             if rig.w.cluster.node_load(node).running == 0
                 && let Some(next) = waiting.first()
             {
@@ -131,7 +134,8 @@ fn what_cannot_be_had_keeps_nobody_waiting() {
     let mut idle = 0;
     for _ in 0..850 {
         in_a_busy_pool(&mut rig, 1, |_| false);
-        idle += usize::from(nodes[1..].iter().all(|node| rig.w.cluster.node_load(*node).tasks() == 0));
+        idle +=
+            usize::from(nodes[1..].iter().all(|node| rig.w.cluster.node_load(*node).tasks() == 0));
     }
     assert!((200..=430).contains(&idle), "idle for {idle} s of 850");
 }

@@ -63,7 +63,8 @@ fn a_waiting_job_reserves_its_parts() {
     lab.submit("mpi", mpi(6));
     assert_eq!(lab.reserved(), ["mpi on m0, m1"]);
     assert!(
-        lab.why("mpi").starts_with("needs room for 6 ranks; the machines have room for 3 now. m0, m1 are")
+        lab.why("mpi")
+            .starts_with("needs room for 6 ranks; the machines have room for 3 now. m0, m1 are")
     );
 
     lab.submit("long", Ask::of("ben", size(1, 0)).limit(30).runs(30));

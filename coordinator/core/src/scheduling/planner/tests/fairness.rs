@@ -8,7 +8,8 @@ use crate::state::{Action, ClusterVersion};
 use lote_types::model::Resources;
 use lote_types::spec::PoolRulesPatch;
 
-/// Starts a sweep on room for two tasks, so that its tasks never end together: one ends every two minutes.
+/// Starts a sweep on room for two tasks, so that its tasks never end together: one ends every two
+/// minutes.
 fn start_sweep(lab: &mut Lab, ask: Ask) {
     lab.submit("offset", ask.clone().limit(2).runs(2));
     lab.submit("sweep", ask.tasks(200).limit(4).runs(4));

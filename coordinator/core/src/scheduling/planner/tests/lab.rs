@@ -1,5 +1,5 @@
-//! A simulated cluster for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which tasks run for a
-//! given number of minutes.
+//! A simulated cluster for the planner's tests: machines `m0`, `m1`, … in the pool `main`, on which
+//! tasks run for a given number of minutes.
 
 use crate::leader::due;
 use crate::scheduling::{Decision, Dispatcher, Forecast};
@@ -90,8 +90,11 @@ impl Ask {
 
     /// Makes each core a rank.
     pub fn divisible(self) -> Ask {
-        let ranks =
-            Ranks { count: self.demand.resources.cores, machines_max: 200, is_memory_per_machine: false };
+        let ranks = Ranks {
+            count: self.demand.resources.cores,
+            machines_max: 200,
+            is_memory_per_machine: false,
+        };
         Ask { demand: Demand { ranks: Some(ranks), ..self.demand }, ..self }
     }
 
@@ -117,7 +120,11 @@ impl Ask {
         let request = (self.demand != Demand::default()).then(|| Box::new(self.demand.clone()));
         let spec = JobSpec { id: job_id(id), request, ..self.spec.clone() };
         Action::JobsMake {
-            jobs: vec![WholeJob { spec, after: Vec::new(), tasks: FirstTasks::Few(vec![self.task(0)]) }],
+            jobs: vec![WholeJob {
+                spec,
+                after: Vec::new(),
+                tasks: FirstTasks::Few(vec![self.task(0)]),
+            }],
         }
     }
 }
@@ -144,15 +151,20 @@ impl Lab {
 
     /// Makes the first `count` workers speak today's protocol.
     pub fn upgraded(mut self, count: usize) -> Lab {
-        (0..count)
-            .for_each(|number| self.label(&format!("m{number}"), PROTOCOL_LABEL, &PROTOCOL.to_string()));
+        (0..count).for_each(|number| {
+            self.label(&format!("m{number}"), PROTOCOL_LABEL, &PROTOCOL.to_string())
+        });
         self
     }
 
     /// A machine of this size, with 8 GiB for each core unless the size has memory.
     pub fn machine(size: Resources) -> Resources {
         Resources {
-            memory_mib: if size.memory_mib > 0 { size.memory_mib } else { u64::from(size.cores) * 8_192 },
+            memory_mib: if size.memory_mib > 0 {
+                size.memory_mib
+            } else {
+                u64::from(size.cores) * 8_192
+            },
             ..size
         }
     }
@@ -231,7 +243,10 @@ impl Lab {
     }
 
     pub fn overdue_after(&mut self, minutes: u32) {
-        self.rules(PoolRulesPatch { overdue_s: Some(Some(minutes * 60)), ..PoolRulesPatch::default() });
+        self.rules(PoolRulesPatch {
+            overdue_s: Some(Some(minutes * 60)),
+            ..PoolRulesPatch::default()
+        });
     }
 
     pub fn label(&mut self, host: &str, name: &str, value: &str) {
@@ -263,7 +278,8 @@ impl Lab {
         self.dispatch();
         for _ in 0..minutes {
             self.w.pass_ms(MINUTE_MS);
-            while let Some((_, node, attempt)) = self.ends.first().copied().filter(|end| end.0 <= self.w.now)
+            while let Some((_, node, attempt)) =
+                self.ends.first().copied().filter(|end| end.0 <= self.w.now)
             {
                 self.ends.pop_first();
                 self.w.exit(node, attempt, 0);
@@ -303,7 +319,9 @@ impl Lab {
                     if let Decision::Recall { node, attempts } = decision {
                         let queue = self.queued.entry(node).or_default();
                         let given_back = queue.iter().filter(|attempt| attempts.contains(attempt));
-                        given_back.for_each(|attempt| self.w.report(node, *attempt, false, Some(killed())));
+                        given_back.for_each(|attempt| {
+                            self.w.report(node, *attempt, false, Some(killed()))
+                        });
                         queue.retain(|attempt| !attempts.contains(attempt));
                         continue;
                     }
@@ -334,8 +352,11 @@ impl Lab {
                         self.start_queued(node);
                     }
                     Event::Kill { node, attempt, .. } => {
-                        let job =
-                            self.w.cluster.task(attempt.task).and_then(|task| self.w.cluster.job(task.job));
+                        let job = self
+                            .w
+                            .cluster
+                            .task(attempt.task)
+                            .and_then(|task| self.w.cluster.job(task.job));
                         self.preempted.extend(job.map(|job| job.id.to_string()));
                         self.w.end(node, attempt, killed());
                         self.start_queued(node);
@@ -348,9 +369,10 @@ impl Lab {
                         };
                         self.w.ok(Action::IdleReport { node, report });
                     }
-                    Event::NodeFreed { node, .. } => {
-                        self.dispatchers.iter_mut().for_each(|dispatcher| dispatcher.on_node_changed(node))
-                    }
+                    Event::NodeFreed { node, .. } => self
+                        .dispatchers
+                        .iter_mut()
+                        .for_each(|dispatcher| dispatcher.on_node_changed(node)),
                     _ => {}
                 }
             }
@@ -359,13 +381,16 @@ impl Lab {
 
     fn running_slots(&self, node: NodeKey) -> u16 {
         let is_task = |attempt: &AttemptRef| self.w.cluster.task(attempt.task).is_some();
-        let running = self.w.cluster.attempts_on(node).filter(|held| held.started && is_task(&held.attempt));
+        let running =
+            self.w.cluster.attempts_on(node).filter(|held| held.started && is_task(&held.attempt));
         running.map(|held| held.slots).sum()
     }
 
     fn start_queued(&mut self, node: NodeKey) {
         while self.running_slots(node) < self.w.node(node).slots {
-            let Some(attempt) = self.queued.get_mut(&node).and_then(VecDeque::pop_front) else { return };
+            let Some(attempt) = self.queued.get_mut(&node).and_then(VecDeque::pop_front) else {
+                return;
+            };
             self.launch(node, attempt);
         }
     }
@@ -378,7 +403,8 @@ impl Lab {
         self.w.report(node, attempt, true, None);
         self.ends.insert((self.w.now.plus_ms(self.runs[&job] * MINUTE_MS), node, attempt));
         let others = self.w.cluster.subtasks_of(attempt.task).skip(1).map(|subtask| subtask.node);
-        let hosts = std::iter::once(node).chain(others).map(|node| self.w.node(node).host).collect();
+        let hosts =
+            std::iter::once(node).chain(others).map(|node| self.w.node(node).host).collect();
         let minute = self.minute();
         self.started.entry(job).or_default().push((minute, hosts));
     }
@@ -423,6 +449,10 @@ impl Lab {
     /// Why the job's first waiting task waits.
     pub fn why(&self, job: &str) -> String {
         let job = self.w.job_record(job).key;
-        self.forecast().explain(&self.w.cluster, job, &self.w.cluster.waiting(job).next().unwrap().reason)
+        self.forecast().explain(
+            &self.w.cluster,
+            job,
+            &self.w.cluster.waiting(job).next().unwrap().reason,
+        )
     }
 }

@@ -30,7 +30,10 @@ fn borrowers_count_against_no_limit_once_the_pool_lends() {
     assert!(lab.reserved().is_empty());
     lab.submit("own", gpus("anna", 1).tasks(3));
     lab.pass(5);
-    assert_eq!((lab.starts("own").len(), lab.starts("other").len(), lab.preempted.len()), (2, 0, 2));
+    assert_eq!(
+        (lab.starts("own").len(), lab.starts("other").len(), lab.preempted.len()),
+        (2, 0, 2)
+    );
 }
 
 #[test]
@@ -75,8 +78,10 @@ fn go_idle(lab: &mut Lab, machine: usize) {
     let span = IdleSpan { since: lab.w.now, until: lab.w.now.plus_ms(10 * MINUTE_MS) };
     for attempt in lab.w.cluster.attempts_on(node).map(|run| run.attempt).collect::<Vec<_>>() {
         lab.idle.insert(attempt, span);
-        lab.w
-            .ok(Action::IdleReport { node, report: IdleReport { attempt, idle: Some(span), answers: None } });
+        lab.w.ok(Action::IdleReport {
+            node,
+            report: IdleReport { attempt, idle: Some(span), answers: None },
+        });
     }
 }
 
@@ -108,7 +113,11 @@ fn an_idle_task_ends_for_good_and_only_when_an_ordinary_job_can_then_start() {
 fn an_idle_task_stays_if_it_has_woken_is_exempt_or_is_not_needed() {
     let exempt = |lab: &mut Lab| {
         let patch = Box::new(JobPatch { may_idle: Some(true), ..JobPatch::default() });
-        lab.w.ok(Action::JobPatch { job: job_id("notebook"), condition: Default::default(), patch });
+        lab.w.ok(Action::JobPatch {
+            job: job_id("notebook"),
+            condition: Default::default(),
+            patch,
+        });
     };
     for (spare, needs) in [(exempt as fn(&mut Lab), 1), (|lab| lab.idle.clear(), 1), (|_| (), 2)] {
         let mut lab = with_idle_notebook(3);

@@ -17,8 +17,10 @@ fn random_job(dice: &mut Dice) -> Ask {
         ..size(1 << dice.below(4), dice.below(6).saturating_sub(3) as u32)
     };
     let limit = 1 + dice.below(30);
-    let ask =
-        Ask::of(owner, resources).limit(limit).runs(1 + dice.below(limit)).tasks(1 + dice.below(5) as usize);
+    let ask = Ask::of(owner, resources)
+        .limit(limit)
+        .runs(1 + dice.below(limit))
+        .tasks(1 + dice.below(5) as usize);
     match dice.below(10) {
         0 => ask.machines(2 + dice.below(2) as u16),
         1 => ask.exclusive(),
@@ -27,24 +29,26 @@ fn random_job(dice: &mut Dice) -> Ask {
     }
 }
 
-/// Returns the first reservation's job, number of started tasks and promised start time. Returns `None` unless the job
-/// is overdue and will still be the oldest overdue job in a minute.
+/// Returns the first reservation's job, number of started tasks and promised start time. Returns
+/// `None` unless the job is overdue and will still be the oldest overdue job in a minute.
 fn promise(lab: &Lab) -> Option<(JobKey, usize, Timestamp)> {
     let forecast = lab.forecast();
     let first = forecast.reservations().first().filter(|first| first.is_overdue)?;
     let later = lab.w.now.plus_ms(MINUTE_MS);
-    let overdue =
-        PEOPLE.iter().filter_map(|name| lab.w.cluster.overdue_job(ACCOUNT, &Some((*name).into()), later));
+    let overdue = PEOPLE
+        .iter()
+        .filter_map(|name| lab.w.cluster.overdue_job(ACCOUNT, &Some((*name).into()), later));
     overdue.min().filter(|(_, oldest)| *oldest == first.job)?;
     let job = lab.w.cluster.job(first.job)?.id.to_string();
     Some((first.job, lab.starts(&job).len(), first.start.expect("every task has a limit")))
 }
 
-/// Whether an overdue job has just started a task. It may have been first: an older job becomes overdue when its owner's tasks end.
+/// Whether an overdue job has just started a task. It may have been first: an older job becomes
+/// overdue when its owner's tasks end.
 fn has_overdue_start(lab: &Lab) -> bool {
-    PEOPLE
-        .iter()
-        .any(|name| lab.w.cluster.last_overdue_start(ACCOUNT, &Some((*name).into())) == Some(lab.w.now))
+    PEOPLE.iter().any(|name| {
+        lab.w.cluster.last_overdue_start(ACCOUNT, &Some((*name).into())) == Some(lab.w.now)
+    })
 }
 
 #[test]
@@ -118,11 +122,18 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
                     ..PoolRulesPatch::default()
                 }),
                 18 => lab.fail_over(),
-                19 => lab.add(&id, Ask::of("carl", size(2 + dice.below(20) as u32, 0)).runs(3).divisible()),
-                20 => lab.add(&id, Ask::of("carl", size(12, 0)).tasks(2).runs(5).divisible().preemptible()),
-                21 => {
-                    lab.rules(PoolRulesPatch { lends: Some(dice.below(2) == 0), ..PoolRulesPatch::default() })
-                }
+                19 => lab.add(
+                    &id,
+                    Ask::of("carl", size(2 + dice.below(20) as u32, 0)).runs(3).divisible(),
+                ),
+                20 => lab.add(
+                    &id,
+                    Ask::of("carl", size(12, 0)).tasks(2).runs(5).divisible().preemptible(),
+                ),
+                21 => lab.rules(PoolRulesPatch {
+                    lends: Some(dice.below(2) == 0),
+                    ..PoolRulesPatch::default()
+                }),
                 _ => {}
             }
             lab.pass(1);
@@ -131,12 +142,17 @@ fn the_state_stays_sound_under_drains_rules_preemption_and_successors() {
             }
             let cluster = &lab.w.cluster;
             let fits = |host| {
-                cluster.machine_of(host).is_some_and(|(has, _)| cluster.peak_claims(host).fit_in(&has))
+                cluster
+                    .machine_of(host)
+                    .is_some_and(|(has, _)| cluster.peak_claims(host).fit_in(&has))
             };
             assert!(cluster.hosts().all(|host| fits(host.key)), "seed {seed}, step {step}");
             successors += lab.successors();
         }
         preempted += lab.preempted.len();
     }
-    assert!(successors > 100 && preempted > 10, "too few to prove anything: {successors}, {preempted}");
+    assert!(
+        successors > 100 && preempted > 10,
+        "too few to prove anything: {successors}, {preempted}"
+    );
 }

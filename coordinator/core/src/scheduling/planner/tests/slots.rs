@@ -30,7 +30,11 @@ fn a_task_that_needs_all_slots_gets_past_plain_tasks() {
             assert_eq!(lab.reserved(), ["wide on m0"]);
 
             lab.pass(1);
-            assert!(lab.why("sweep").contains("m0 is reserved for ben's job `wide`"), "{}", lab.why("sweep"));
+            assert!(
+                lab.why("sweep").contains("m0 is reserved for ben's job `wide`"),
+                "{}",
+                lab.why("sweep")
+            );
             lab.pass(3);
             assert_eq!(lab.starts("wide"), [8], "{limit:?}, {prefetched}");
             assert_eq!(lab.starts("sweep"), [0, 2, 4, 9, 9]);

@@ -62,7 +62,10 @@ fn the_state_refuses_a_successor_behind_a_task_of_several_cores() {
     let node = lab.w.nodes("main")[0];
     let job = lab.w.job_record("sweep").key;
     let tasks = lab.w.cluster.tasks_ready(job, Default::default()).map(|task| task.key).collect();
-    assert_eq!(lab.w.ok(Action::Assign { node, tasks }), crate::state::Outcome::Assigned(Vec::new()));
+    assert_eq!(
+        lab.w.ok(Action::Assign { node, tasks }),
+        crate::state::Outcome::Assigned(Vec::new())
+    );
 }
 
 /// Anna's and Ben's sweeps, after a first round of tasks that took `ms`.

@@ -25,9 +25,8 @@ fn a_sweep_goes_on_while_an_overdue_job_waits_for_a_task_without_a_limit() {
     assert_eq!(lab.starts("sweep").len(), 1 + 7 + 7);
     assert_eq!(
         Forecast::held_up(&lab.w.cluster, ACCOUNT, lab.w.now),
-        [
-            "ben's job `large` is overdue, and waits for a task of anna's job `notebook`, which has no time limit"
-        ]
+        ["ben's job `large` is overdue, and waits for a task of anna's job `notebook`, which has \
+          no time limit"]
     );
 
     lab.pass(150);
@@ -82,8 +81,9 @@ fn a_person_whose_task_overran_needs_a_limit_to_pass_the_overdue_job_again() {
 #[test]
 fn a_start_is_shown_only_while_ended_tasks_support_it() {
     let mut lab = Lab::new(&[size(8, 1)]);
-    let start =
-        |lab: &Lab| lab.forecast().reservations()[0].start.map(|at| at.since_ms(lab.w.now) / MINUTE_MS);
+    let start = |lab: &Lab| {
+        lab.forecast().reservations()[0].start.map(|at| at.since_ms(lab.w.now) / MINUTE_MS)
+    };
     lab.submit("first", gpu("anna").runs(30));
     lab.submit("second", gpu("anna").runs(90));
     lab.submit("third", gpu("anna"));

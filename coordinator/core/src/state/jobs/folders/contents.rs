@@ -1,4 +1,5 @@
-//! Selects the files with which a task starts: its snapshot, and the results of its earlier attempts and of the jobs that it waited for.
+//! Selects the files with which a task starts: its snapshot, and the results of its earlier
+//! attempts and of the jobs that it waited for.
 
 use super::{RESULTS_MAX, StoredResult};
 use crate::state::{Cluster, JobFilter, JobRecord};
@@ -9,11 +10,13 @@ use lote_types::spec::folder::{Awaited, Contents, Snapshot};
 use lote_types::spec::{JobDependency, OtherJob, Until};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of earlier same-name jobs that a singleton job refers to directly. Older jobs are reached through these jobs.
+/// Maximum number of earlier same-name jobs that a singleton job refers to directly. Older jobs are
+/// reached through these jobs.
 const SINGLETONS_MAX: usize = 100;
 
 impl Cluster {
-    /// Returns the jobs that a new job depends on and that run in a snapshot of `folder`. `name` is the new job's name.
+    /// Returns the jobs that a new job depends on and that run in a snapshot of `folder`. `name` is
+    /// the new job's name.
     pub fn awaited_in(
         &self,
         (account, owner): (AccountId, Option<&Owner>),
@@ -41,14 +44,20 @@ impl Cluster {
             };
             let is_each = dependency.until == Until::Each;
             found.extend(
-                jobs.into_iter().filter(is_related).map(|job| Awaited { job: job.id.clone(), is_each }),
+                jobs.into_iter()
+                    .filter(is_related)
+                    .map(|job| Awaited { job: job.id.clone(), is_each }),
             );
         }
         found
     }
 
     /// Returns the manifests of a snapshot's folder trees.
-    pub fn trees_of(&self, account: AccountId, snapshot: &Snapshot) -> Result<Vec<Manifest>, String> {
+    pub fn trees_of(
+        &self,
+        account: AccountId,
+        snapshot: &Snapshot,
+    ) -> Result<Vec<Manifest>, String> {
         let found = snapshot.trees().map(|tree| {
             let blob = self.blobs().blob(account, &snapshot.container, &tree.id);
             blob.map(|blob| blob.content).map_err(|_| {
@@ -58,8 +67,9 @@ impl Cluster {
         found.collect()
     }
 
-    /// Returns the files that a task starts with: the snapshot's trees, plus any results that the snapshot lacks. These results come from
-    /// the task's earlier runs and from the jobs that the task waited for.
+    /// Returns the files that a task starts with: the snapshot's trees, plus any results that the
+    /// snapshot lacks. These results come from the task's earlier runs and from the jobs that the
+    /// task waited for.
     pub fn contents_for(
         &self,
         job: &JobRecord,
@@ -68,7 +78,8 @@ impl Cluster {
     ) -> Result<Contents, String> {
         let mut lacking = BTreeMap::new();
         let mut delivered = BTreeMap::new();
-        let is_lacking = |result: &StoredResult| !result.is_delivered() || result.changed >= snapshot.taken;
+        let is_lacking =
+            |result: &StoredResult| !result.is_delivered() || result.changed >= snapshot.taken;
 
         for (run, only) in self.runs_before(job, snapshot, task) {
             let Some(container) = self.results_container(run) else { continue };
@@ -77,20 +88,25 @@ impl Cluster {
                     && !result.is_outdated(container)
             };
             let results = || self.results(run, only, "").filter(counts);
-            let by_serial =
-                |result: StoredResult| (result.serial, (self.origin_for_merge(run, &result), result.content));
+            let by_serial = |result: StoredResult| {
+                (result.serial, (self.origin_for_merge(run, &result), result.content))
+            };
 
             let known = lacking.len();
             lacking.extend(results().filter(is_lacking).take(RESULTS_MAX + 1).map(by_serial));
             if lacking.len() > RESULTS_MAX {
                 return Err(format!(
-                    "a task can start with the results of {RESULTS_MAX} other tasks at most; `lote job retry` takes a new snapshot"
+                    "a task can start with the results of {RESULTS_MAX} other tasks at most; \
+                     `lote job retry` takes a new snapshot"
                 ));
             }
-            // The tasks that ended before the snapshot have won their conflicts with the later ones.
+            // The tasks that ended before the snapshot have won their conflicts with the later
+            // ones.
             if lacking.len() > known {
                 let room = RESULTS_MAX.saturating_sub(lacking.len() + delivered.len());
-                delivered.extend(results().filter(|result| !is_lacking(result)).take(room).map(by_serial));
+                delivered.extend(
+                    results().filter(|result| !is_lacking(result)).take(room).map(by_serial),
+                );
             }
         }
 
@@ -116,14 +132,17 @@ impl Cluster {
         }
     }
 
-    /// The runs whose results a task may see. Each comes with the task's id, if only the task of that id counts.
+    /// The runs whose results a task may see. Each comes with the task's id, if only the task of
+    /// that id counts.
     fn runs_before<'a>(
         &'a self,
         job: &JobRecord,
         snapshot: &Snapshot,
         task: &'a TaskId,
     ) -> Vec<(&'a JobRecord, Option<&'a TaskId>)> {
-        let runs = |job: &JobRecord, is_each: bool| self.runs(job.first_run()).map(move |run| (run, is_each));
+        let runs = |job: &JobRecord, is_each: bool| {
+            self.runs(job.first_run()).map(move |run| (run, is_each))
+        };
         let user = |snapshot: &Snapshot| snapshot.person.as_ref().map(|person| person.user);
         let mut next: Vec<_> = runs(job, true).collect();
         let mut seen = BTreeSet::new();
@@ -140,8 +159,9 @@ impl Cluster {
             let is_each = is_each && self.latest_task(other.first_run(), task).is_some();
             found.push((other, is_each.then_some(task)));
             for awaited in &theirs.after {
-                if let Some(earlier) =
-                    self.job_by_id(job.account, &awaited.job).filter(|earlier| earlier.key < other.key)
+                if let Some(earlier) = self
+                    .job_by_id(job.account, &awaited.job)
+                    .filter(|earlier| earlier.key < other.key)
                 {
                     next.extend(runs(earlier, awaited.is_each && is_each));
                 }

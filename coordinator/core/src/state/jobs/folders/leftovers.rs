@@ -1,8 +1,10 @@
-//! Decides when the blobs of a results container expire, and finds the results that have outlived their job.
+//! Decides when the blobs of a results container expire, and finds the results that have outlived
+//! their job.
 
 use super::jobs_with_marks;
 use super::stored::{
-    DELETED, RESULT, StoredResult, UNSENT, WAITING, blob_in, container_of, delete, job_of, prefix, put,
+    DELETED, RESULT, StoredResult, UNSENT, WAITING, blob_in, container_of, delete, job_of, prefix,
+    put,
 };
 use crate::state::Cluster;
 use crate::state::blobs::{Blob, BlobAction, Container};
@@ -30,15 +32,18 @@ impl<'a> JobResults<'a> {
         let marks = [WAITING, UNSENT]
             .into_iter()
             .flat_map(move |kind| self.container.blobs_from(prefix(kind, self.job, None), ""));
-        marks.map(move |(mark, _)| match mark.strip_prefix(WAITING).and_then(|name| self.named(name)) {
-            Some(result) => result.removal(),
-            None => vec![delete(&self.container.name, mark.to_owned())],
+        marks.map(move |(mark, _)| {
+            match mark.strip_prefix(WAITING).and_then(|name| self.named(name)) {
+                Some(result) => result.removal(),
+                None => vec![delete(&self.container.name, mark.to_owned())],
+            }
         })
     }
 }
 
 impl Cluster {
-    /// Finds the owner's newest deleted job with this id or number that still has undelivered results.
+    /// Finds the owner's newest deleted job with this id or number that still has undelivered
+    /// results.
     pub fn results_of_deleted(
         &self,
         account: AccountId,
@@ -48,15 +53,17 @@ impl Cluster {
         let container = self.blobs().container(account, &container_of(owner)).ok()?;
         let is_meant = |results: &JobResults| {
             let id = results.after("").next().and_then(|result| result.job_id);
-            name.parse() == Ok(results.job.0) || id.is_some_and(|id| id.as_str().eq_ignore_ascii_case(name))
+            name.parse() == Ok(results.job.0)
+                || id.is_some_and(|id| id.as_str().eq_ignore_ascii_case(name))
         };
 
         let deleted = jobs_with_marks(container).filter(|job| self.job(*job).is_none());
         deleted.map(|job| JobResults { container, job }).filter(is_meant).last()
     }
 
-    /// Returns the actions that are due for one blob. Nothing expires that has changed since `before`, nor a result that was delivered
-    /// since `needed`, because an open job may still start with it.
+    /// Returns the actions that are due for one blob. Nothing expires that has changed since
+    /// `before`, nor a result that was delivered since `needed`, because an open job may still
+    /// start with it.
     pub fn expiry_of(
         &self,
         container: &Container,
@@ -76,11 +83,19 @@ impl Cluster {
                 }
                 None => is_deleted && has_no_result(prefix(RESULT, job, None)),
             };
-            return if is_useless { vec![delete(&container.name, name.to_owned())] } else { Vec::new() };
+            return if is_useless {
+                vec![delete(&container.name, name.to_owned())]
+            } else {
+                Vec::new()
+            };
         };
 
         if result.is_delivered() || result.is_log() {
-            return if is_deleted || result.changed < needed { result.removal() } else { Vec::new() };
+            return if is_deleted || result.changed < needed {
+                result.removal()
+            } else {
+                Vec::new()
+            };
         }
 
         let mark = prefix(DELETED, job, None);

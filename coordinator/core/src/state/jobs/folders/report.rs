@@ -13,7 +13,8 @@ const LONG_RUN_MS: u64 = 10 * 60_000;
 const NOTES_MAX: usize = 2_000;
 
 impl Cluster {
-    /// Reports on a job and its retries, or on one of their tasks; `None` if there is nothing to say.
+    /// Reports on a job and its retries, or on one of their tasks; `None` if there is nothing to
+    /// say.
     pub fn results_report(
         &self,
         job: JobKey,
@@ -24,7 +25,8 @@ impl Cluster {
             ResultsReport { delay: self.results_delay(job, task, now), ..ResultsReport::default() };
 
         let mut notes = self.runs(job).flat_map(|run| self.marks(NOTED, run, task));
-        for delivery in notes.by_ref().take(NOTES_MAX).filter_map(|blob| read_item::<Delivery>(blob, OUTCOME))
+        for delivery in
+            notes.by_ref().take(NOTES_MAX).filter_map(|blob| read_item::<Delivery>(blob, OUTCOME))
         {
             report.differences.add(&delivery);
         }
@@ -35,20 +37,34 @@ impl Cluster {
     }
 
     /// Why results of a job or its retries are not in the submitter's folder.
-    pub fn results_delay(&self, job: JobKey, task: Option<&TaskId>, now: Timestamp) -> Option<ResultDelay> {
-        self.runs(job).find_map(|run| self.unsent(run, task).or_else(|| self.undelivered(run, task, now)))
+    pub fn results_delay(
+        &self,
+        job: JobKey,
+        task: Option<&TaskId>,
+        now: Timestamp,
+    ) -> Option<ResultDelay> {
+        self.runs(job)
+            .find_map(|run| self.unsent(run, task).or_else(|| self.undelivered(run, task, now)))
     }
 
     /// Why a worker still has files of this run.
     pub fn unsent(&self, job: &JobRecord, task: Option<&TaskId>) -> Option<ResultDelay> {
-        let mut delays =
-            self.marks(UNSENT, job, task).take(NOTES_MAX).filter_map(|blob| read_item(blob, OUTCOME));
+        let mut delays = self
+            .marks(UNSENT, job, task)
+            .take(NOTES_MAX)
+            .filter_map(|blob| read_item(blob, OUTCOME));
         delays.find(|delay| job.counts.running > 0 || matches!(delay, ResultDelay::Unsent { .. }))
     }
 
-    fn undelivered(&self, job: &JobRecord, task: Option<&TaskId>, now: Timestamp) -> Option<ResultDelay> {
+    fn undelivered(
+        &self,
+        job: &JobRecord,
+        task: Option<&TaskId>,
+        now: Timestamp,
+    ) -> Option<ResultDelay> {
         let first = self.waiting_results(job, task).find(|result| !result.is_log())?;
-        let Some(host) = job.spec.snapshot.as_ref()?.courier.and_then(|host| self.host(host)) else {
+        let Some(host) = job.spec.snapshot.as_ref()?.courier.and_then(|host| self.host(host))
+        else {
             return Some(ResultDelay::NoCourier);
         };
 

@@ -1,4 +1,5 @@
-//! How results lie in their hidden container. `NAME` is `JOB/TASK/ATTEMPT-PART-END`, and ends in `log`, `round…` or `tree`.
+//! How results lie in their hidden container. `NAME` is `JOB/TASK/ATTEMPT-PART-END`, and ends in
+//! `log`, `round…` or `tree`.
 //!
 //! | blob | holds |
 //! | --- | --- |
@@ -55,7 +56,8 @@ pub struct StoredResult {
     pub content: Manifest,
     pub facts: ResultFacts,
     pub outcome: Option<Outcome>,
-    /// When the outcome of copying the result to the submitter's folder was recorded; until then, the upload time.
+    /// When the outcome of copying the result to the submitter's folder was recorded; until then,
+    /// the upload time.
     pub changed: Timestamp,
 }
 
@@ -146,7 +148,10 @@ impl StoredResult {
     }
 
     /// Lists the results in `container` whose names sort after `after`.
-    pub fn all_in<'a>(container: &'a Container, after: &str) -> impl Iterator<Item = StoredResult> + use<'a> {
+    pub fn all_in<'a>(
+        container: &'a Container,
+        after: &str,
+    ) -> impl Iterator<Item = StoredResult> + use<'a> {
         StoredResult::starting_with(container, "", after)
     }
 
@@ -188,7 +193,8 @@ impl StoredResult {
         [WAITING, RESULT].map(|kind| delete(&self.container, self.blob(kind))).into()
     }
 
-    /// Returns the blob actions that record the outcome of copying the result to the submitter's folder, in order.
+    /// Returns the blob actions that record the outcome of copying the result to the submitter's
+    /// folder, in order.
     pub fn record(&self, outcome: &Outcome) -> Vec<BlobAction> {
         if self.is_log() {
             return self.removal();
@@ -198,7 +204,11 @@ impl StoredResult {
             container: self.container.clone(),
             blob: self.blob(RESULT),
             condition: Condition::default(),
-            metadata: vec![item(OUTCOME, outcome), item(FACTS, &self.facts), item(JOB_ID, &self.job_id)],
+            metadata: vec![
+                item(OUTCOME, outcome),
+                item(FACTS, &self.facts),
+                item(JOB_ID, &self.job_id),
+            ],
         }];
         let Ok(delivery) = outcome else { return actions };
 

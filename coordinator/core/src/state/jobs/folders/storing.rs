@@ -1,8 +1,8 @@
 //! Decides whether a host may store a result, and which blobs that changes.
 
 use super::stored::{
-    FACTS, JOB_ID, LOG, OUTCOME, RESULT, ROUND, StoredResult, TREE, UNSENT, WAITING, blob_in, container_of,
-    delete, item, put, read_item, stem,
+    FACTS, JOB_ID, LOG, OUTCOME, RESULT, ROUND, StoredResult, TREE, UNSENT, WAITING, blob_in,
+    container_of, delete, item, put, read_item, stem,
 };
 use crate::state::blobs::{BlobAction, Container, owners};
 use crate::state::{Cluster, ClusterVersion, Ending, JobRecord, RefusalCode};
@@ -42,12 +42,18 @@ impl Cluster {
         }
         let (author, peer) = self.current_author(producer)?;
         let key = self.account(self.job(author.job)?.account)?.keys.first()?;
-        Some(ResultTicket { producer, signature: signature(key, &author, peer).to_string(), author })
+        Some(ResultTicket {
+            producer,
+            signature: signature(key, &author, peer).to_string(),
+            author,
+        })
     }
 
     /// Names a current attempt, and the peer id of its host.
     fn current_author(&self, producer: Producer) -> Option<(ResultAuthor, &str)> {
-        let run = self.run(producer.attempt).filter(|run| run.is_held || run.ending == Some(Ending::Lost))?;
+        let run = self
+            .run(producer.attempt)
+            .filter(|run| run.is_held || run.ending == Some(Ending::Lost))?;
         let host = self.host(self.node(run.node?)?.host)?;
         let job = self.job(run.job).filter(|job| job.spec.snapshot.is_some())?;
 
@@ -66,14 +72,16 @@ impl Cluster {
 
     fn is_valid(&self, ticket: &ResultTicket, peer: &str) -> bool {
         let job = self.job(ticket.author.job).filter(|job| job.created == ticket.author.submitted);
-        let mut keys =
-            job.and_then(|job| self.account(job.account)).into_iter().flat_map(|account| &account.keys);
+        let mut keys = job
+            .and_then(|job| self.account(job.account))
+            .into_iter()
+            .flat_map(|account| &account.keys);
         blake3::Hash::from_hex(&ticket.signature)
             .is_ok_and(|given| keys.any(|key| signature(key, &ticket.author, peer) == given))
     }
 
-    /// Admits the host `peer` if it has a valid ticket, or still holds the attempt. A cancelled attempt may store its result, although it
-    /// may not store output files.
+    /// Admits the host `peer` if it has a valid ticket, or still holds the attempt. A cancelled
+    /// attempt may store its result, although it may not store output files.
     pub fn result_slot(
         &self,
         producer: Producer,
@@ -119,7 +127,9 @@ impl ResultSlot<'_> {
     /// Whether the task has started again since this attempt.
     fn is_late(&self) -> bool {
         let task = self.cluster.task_by_id(self.job.key, &self.author.task);
-        task.is_none_or(|task| task.attempt.0 != self.author.attempt || self.cluster.is_superseded(task))
+        task.is_none_or(|task| {
+            task.attempt.0 != self.author.attempt || self.cluster.is_superseded(task)
+        })
     }
 
     /// The action that creates the owner's container, if it is missing.
@@ -137,7 +147,11 @@ impl ResultSlot<'_> {
     }
 
     /// Returns the blob actions that store a result, in order.
-    pub fn store(&self, content: Manifest, facts: ResultFacts) -> Result<Vec<BlobAction>, RefusalCode> {
+    pub fn store(
+        &self,
+        content: Manifest,
+        facts: ResultFacts,
+    ) -> Result<Vec<BlobAction>, RefusalCode> {
         let mut facts = bounded(facts);
         let has_ended = !self.stored(TREE).is_empty();
         if facts.kind.is_interim() && (has_ended || self.is_late()) {
@@ -181,8 +195,9 @@ impl ResultSlot<'_> {
         ]
     }
 
-    /// Has the round with which this attempt started delivered again, as a result. A round leaves its conflicts and removals to its
-    /// attempt's result, which may never come, and this attempt's results lack the files that it did not change.
+    /// Has the round with which this attempt started delivered again, as a result. A round leaves
+    /// its conflicts and removals to its attempt's result, which may never come, and this attempt's
+    /// results lack the files that it did not change.
     fn close_lost_attempts(&self) -> Vec<BlobAction> {
         let Some(container) = self.existing() else { return Vec::new() };
         let is_last_round = |result: &StoredResult| {
@@ -192,8 +207,11 @@ impl ResultSlot<'_> {
         };
 
         let mut actions = Vec::new();
-        for round in self.cluster.results(self.job, Some(&self.author.task), "").filter(is_last_round) {
-            let name = stem(round.job, &round.task, round.attempt, round.part) + &round_after(Some(&round));
+        for round in
+            self.cluster.results(self.job, Some(&self.author.task), "").filter(is_last_round)
+        {
+            let name = stem(round.job, &round.task, round.attempt, round.part)
+                + &round_after(Some(&round));
             let facts = ResultFacts { kind: ResultKind::LastRound, ..round.facts.clone() };
             actions.extend(self.put_result(&name, round.content, &facts));
             actions.extend(round.removal());
@@ -257,5 +275,9 @@ fn retire(rounds: &[StoredResult], kind: ResultKind) -> Vec<BlobAction> {
 fn bounded(facts: ResultFacts) -> ResultFacts {
     let mut remarks = Remarks::default();
     remarks.add(&facts.remarks);
-    ResultFacts { remarks, error_file: facts.error_file.filter(|path| path.len() <= PATH_MAX), ..facts }
+    ResultFacts {
+        remarks,
+        error_file: facts.error_file.filter(|path| path.len() <= PATH_MAX),
+        ..facts
+    }
 }

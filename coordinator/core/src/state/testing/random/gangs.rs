@@ -21,11 +21,13 @@ pub(super) fn add(job: JobId, b: u16, c: u16) -> Action {
 
 /// Assigns nodes to a multi-node task, mostly the right number of them.
 pub(super) fn assign(cluster: &Cluster, accepting: &[NodeKey], a: u16, b: u16) -> Action {
-    let waiting =
-        |task: &&TaskRecord| cluster.instances(task.key).is_some() && task.place == TaskPlace::Ready;
+    let waiting = |task: &&TaskRecord| {
+        cluster.instances(task.key).is_some() && task.place == TaskPlace::Ready
+    };
     let tasks: Vec<TaskKey> = cluster.all_tasks().filter(waiting).map(|task| task.key).collect();
     let task = if tasks.is_empty() { TaskKey(u64::from(b % 40)) } else { pick(&tasks, a) };
-    let needs = usize::from(cluster.instances(task).unwrap_or(1)) + usize::from(b.is_multiple_of(16));
+    let needs =
+        usize::from(cluster.instances(task).unwrap_or(1)) + usize::from(b.is_multiple_of(16));
     let mut nodes = accepting.to_vec();
     let first = usize::from(b) % nodes.len().max(1);
     nodes.rotate_left(first);
@@ -37,7 +39,8 @@ pub(super) fn assign(cluster: &Cluster, accepting: &[NodeKey], a: u16, b: u16) -
 pub(super) fn coordinated(cluster: &Cluster, node: NodeKey, b: u16) -> Action {
     // Mostly pick a subtask that has not reported its coordination yet.
     let open = |subtask: &&SubtaskRecord| {
-        matches!(subtask.place, SubtaskPlace::Assigned | SubtaskPlace::Running) || b.is_multiple_of(9)
+        matches!(subtask.place, SubtaskPlace::Assigned | SubtaskPlace::Running)
+            || b.is_multiple_of(9)
     };
     let subtask = cluster.all_subtasks().find(open);
     let node = subtask.map_or(node, |subtask| subtask.node);

@@ -19,6 +19,9 @@ pub(super) fn change(cluster: &Cluster, pool: PoolId, node: NodeKey, b: u16, c: 
         }
         _ => NodeChange::EnableScheduling,
     };
-    let pool = cluster.node(node).and_then(|node| cluster.pool(node.pool)).map_or(pool, |of| of.id.clone());
+    let pool = cluster
+        .node(node)
+        .and_then(|node| cluster.pool(node.pool))
+        .map_or(pool, |of| of.id.clone());
     Action::NodeChange { pool, node: name, change }
 }

@@ -1,4 +1,5 @@
-//! Random actions for resource requests, limits, access tokens, and facts about attempts (usage, failure output).
+//! Random actions for resource requests, limits, access tokens, and facts about attempts (usage,
+//! failure output).
 
 use super::{Op, attempts, outcome};
 use crate::state::access::{AccessChange, AccessToken, Rights};
@@ -6,7 +7,8 @@ use crate::state::command::Action;
 use crate::state::people::recent::TurnRules;
 use crate::state::testing::capacity;
 use lote_types::model::{
-    AttemptFacts, AttemptOutcome, HostCapacity, JobId, Machine, NodeKey, Others, Resources, Timestamp, Usage,
+    AttemptFacts, AttemptOutcome, HostCapacity, JobId, Machine, NodeKey, Others, Resources,
+    Timestamp, Usage,
 };
 use lote_types::versions::job::ResourceRequest;
 
@@ -27,7 +29,12 @@ pub fn end(n: u16) -> AttemptOutcome {
     }
 }
 
-pub fn action(cluster: &crate::state::Cluster, job: JobId, node: NodeKey, (_, a, b, c): Op) -> Action {
+pub fn action(
+    cluster: &crate::state::Cluster,
+    job: JobId,
+    node: NodeKey,
+    (_, a, b, c): Op,
+) -> Action {
     let name = format!("l{}", b % 2);
     match a % 7 {
         6 if b.is_multiple_of(5) => Action::TurnsSet {
@@ -35,8 +42,12 @@ pub fn action(cluster: &crate::state::Cluster, job: JobId, node: NodeKey, (_, a,
         },
         6 => {
             // Allow at least four cores, so that multi-node tasks can still run.
-            let (name, least) = if b.is_multiple_of(2) { ("cores".to_owned(), 4) } else { (name, 0) };
-            Action::LimitEach { name, each: (!c.is_multiple_of(3)).then_some(u32::from(c % 5) + least) }
+            let (name, least) =
+                if b.is_multiple_of(2) { ("cores".to_owned(), 4) } else { (name, 0) };
+            Action::LimitEach {
+                name,
+                each: (!c.is_multiple_of(3)).then_some(u32::from(c % 5) + least),
+            }
         }
         0 | 1 => {
             let resources = Resources {
@@ -61,11 +72,14 @@ pub fn action(cluster: &crate::state::Cluster, job: JobId, node: NodeKey, (_, a,
                 (4, 0) => AttemptFacts::of_peak(b.into()),
                 (4, 1) => AttemptFacts {
                     usage: Some(Usage { user_ms: c.into(), ..Usage::default() }),
-                    ..AttemptFacts::of_others(Others::from(format!(r#"{{"signal":{}}}"#, c % 32).as_str()))
+                    ..AttemptFacts::of_others(Others::from(
+                        format!(r#"{{"signal":{}}}"#, c % 32).as_str(),
+                    ))
                 },
                 _ => AttemptFacts::of_failure(format!("line {b}: {}", c % 3)),
             };
-            let attempts = attempts(cluster, node, b, c).into_iter().map(|attempt| (attempt, facts.clone()));
+            let attempts =
+                attempts(cluster, node, b, c).into_iter().map(|attempt| (attempt, facts.clone()));
             Action::Facts { attempts: attempts.collect() }
         }
     }

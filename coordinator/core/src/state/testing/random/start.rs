@@ -12,8 +12,12 @@ const UNTIL: [Until; 6] =
 
 /// Picks a task id, usually of a task that exists in the job.
 fn task_of(cluster: &Cluster, job: &JobId, n: u16) -> TaskId {
-    let tasks = cluster.job_by_id(ACCOUNT, job).into_iter().flat_map(|job| cluster.tasks_of(job.key, None));
-    tasks.take(usize::from(n % 4) + 1).last().map_or_else(|| task_id(&names(n)), |task| task.id.clone())
+    let tasks =
+        cluster.job_by_id(ACCOUNT, job).into_iter().flat_map(|job| cluster.tasks_of(job.key, None));
+    tasks
+        .take(usize::from(n % 4) + 1)
+        .last()
+        .map_or_else(|| task_id(&names(n)), |task| task.id.clone())
 }
 
 fn dependencies(cluster: &Cluster, b: u16, c: u16) -> Vec<JobDependency> {
@@ -21,7 +25,9 @@ fn dependencies(cluster: &Cluster, b: u16, c: u16) -> Vec<JobDependency> {
         let other = job_id(&format!("j{}", n % 3));
         match n / 3 % 8 {
             0 => JobDependency::new(OtherJob::Singleton, Until::Ended),
-            1 => JobDependency::new(OtherJob::Number(JobKey(u32::from(n % 5))), pick(&UNTIL, n / 24)),
+            1 => {
+                JobDependency::new(OtherJob::Number(JobKey(u32::from(n % 5))), pick(&UNTIL, n / 24))
+            }
             2 | 3 => JobDependency {
                 task: Some(task_of(cluster, &other, c)),
                 ..JobDependency::new(OtherJob::Id(other), pick(&UNTIL[..4], n / 24))

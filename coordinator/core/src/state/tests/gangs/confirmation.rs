@@ -48,7 +48,9 @@ fn a_confirmed_exit_counts() {
     for exit_code in [0, 3] {
         let mut pair = Pair::running(true, SHUTDOWN_PROTOCOL);
         pair.command_ends(exited(exit_code));
-        pair.command_ends(AttemptOutcome::Lost { reason: "the primary has reconnected".to_owned() });
+        pair.command_ends(AttemptOutcome::Lost {
+            reason: "the primary has reconnected".to_owned(),
+        });
         assert_eq!(pair.shown(), (TaskState::Running, None));
 
         pair.subtask_ends(CONFIRMED);
@@ -81,7 +83,8 @@ fn a_lost_subtask_restarts_the_task_whichever_report_comes_first() {
 
 #[test]
 fn azure_tasks_and_released_workers_need_no_confirmation() {
-    for mut pair in [Pair::running(false, SHUTDOWN_PROTOCOL), Pair::running(true, FAULTS_PROTOCOL)] {
+    for mut pair in [Pair::running(false, SHUTDOWN_PROTOCOL), Pair::running(true, FAULTS_PROTOCOL)]
+    {
         pair.command_ends(exited(0));
         assert_eq!(pair.shown(), (TaskState::Completed, None));
     }

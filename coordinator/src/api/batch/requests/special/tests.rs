@@ -58,14 +58,19 @@ fn refused(change: impl FnOnce(&mut Value)) -> (Code, String) {
 fn what_is_given_is_kept_and_the_rest_has_its_default() {
     let spec = add(&whole()).unwrap();
     let auto = spec.auto_pool.as_deref().unwrap();
-    assert_eq!((auto.prefix.as_str(), auto.lifetime, auto.keep_alive), ("pre", PoolLifetime::Job, true));
+    assert_eq!(
+        (auto.prefix.as_str(), auto.lifetime, auto.keep_alive),
+        ("pre", PoolLifetime::Job, true)
+    );
     assert_eq!((auto.pool.target_dedicated, auto.pool.task_slots_per_node), (2, 4));
     assert_eq!(auto.pool.packages, [reference("app", Some("1.0"))]);
     let manager = spec.manager.as_deref().unwrap();
     assert_eq!((manager.slots, manager.max_retry_count), (3, Some(2)));
     assert!(manager.spec.has_token);
     assert_eq!(manager.spec.packages, [reference("app", None)]);
-    assert!(!manager.kill_job_on_completion && manager.run_exclusive && manager.allow_low_priority_node);
+    assert!(
+        !manager.kill_job_on_completion && manager.run_exclusive && manager.allow_low_priority_node
+    );
     let preparation = spec.preparation.as_deref().unwrap();
     assert_eq!(preparation.spec.id.as_str(), "jobpreparation");
     assert_eq!(preparation.constraints.max_retry_count, -1);
@@ -147,9 +152,19 @@ fn wrong_ones_are_refused_by_name() {
             Code::InvalidPropertyValue,
             "jobManagerTask.requiredSlots".into(),
         ),
-        ("/jobManagerTask/id", json!("jobpreparation"), Code::TaskIdSameAsJobPreparationTask, String::new()),
+        (
+            "/jobManagerTask/id",
+            json!("jobpreparation"),
+            Code::TaskIdSameAsJobPreparationTask,
+            String::new(),
+        ),
         ("/jobManagerTask/id", json!("R"), Code::TaskIdSameAsJobReleaseTask, String::new()),
-        ("/jobReleaseTask/id", json!("jobpreparation"), Code::TaskIdSameAsJobReleaseTask, String::new()),
+        (
+            "/jobReleaseTask/id",
+            json!("jobpreparation"),
+            Code::TaskIdSameAsJobReleaseTask,
+            String::new(),
+        ),
     ] {
         let shown = format!("{path} = {value}");
         let found = refused(|body| {

@@ -17,7 +17,10 @@ pub const DISK_FULL: &str = "the disk is full";
 const MIB: u64 = 1 << 20;
 
 pub fn not_stored() -> AttemptOutcome {
-    AttemptOutcome::Exited { exit_code: 0, upload: Some(Box::new(FailureInfo::user(NOT_STORED, DISK_FULL))) }
+    AttemptOutcome::Exited {
+        exit_code: 0,
+        upload: Some(Box::new(FailureInfo::user(NOT_STORED, DISK_FULL))),
+    }
 }
 
 pub fn with_snapshot(w: &World, spec: JobSpec, courier: NodeKey) -> JobSpec {
@@ -34,7 +37,11 @@ pub fn with_snapshot(w: &World, spec: JobSpec, courier: NodeKey) -> JobSpec {
 }
 
 fn content(length: u64) -> Manifest {
-    Manifest { length, root: tree::chunk_id(&length.to_le_bytes(), Position::Whole), tree: Tree::Chunk }
+    Manifest {
+        length,
+        root: tree::chunk_id(&length.to_le_bytes(), Position::Whole),
+        tree: Tree::Chunk,
+    }
 }
 
 fn change_blobs(w: &mut World, actions: Vec<BlobAction>) {
@@ -85,7 +92,8 @@ fn store(w: &mut World, ticket: &ResultTicket, kind: ResultKind) {
     change_blobs(w, actions);
 }
 
-/// The first attempt loses its machine after a round, and sends its result late. A restore then holds the results of the ended job.
+/// The first attempt loses its machine after a round, and sends its result late. A restore then
+/// holds the results of the ended job.
 pub fn results(w: &mut World) {
     let (lab, [lost, home]) = Lab::new(w, "results");
     let id = lab.job("fit");

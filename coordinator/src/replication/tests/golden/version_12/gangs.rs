@@ -92,7 +92,8 @@ pub fn missing_folder(w: &mut World) {
     let task = add(w, lab.spec("wide", cores(2)));
     let fail_on = |w: &mut World, node| {
         let reason = "no /home".to_owned();
-        let failure = SetupFailure { exit_code: 126, upload: None, reason, lack: SetupLack::KnownFolder };
+        let failure =
+            SetupFailure { exit_code: 126, upload: None, reason, lack: SetupLack::KnownFolder };
         assert!(assign(w, task, [first, node]));
         end_subtask(w, task, AttemptOutcome::SetupFailed(Box::new(failure)));
         w.obey();

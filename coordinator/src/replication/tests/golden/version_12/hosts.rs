@@ -9,7 +9,8 @@ use crate::state::{Action, RefusalCode};
 use lote_shared::model::*;
 use lote_shared::spec::ClusterHold;
 
-/// One letter for each host: `.` in service, `d` drained for now, `D` drained until an operator acts.
+/// One letter for each host: `.` in service, `d` drained for now, `D` drained until an operator
+/// acts.
 fn drains(w: &World, nodes: &[NodeKey]) -> String {
     let letter = |node: &NodeKey| match w.node(*node).host {
         host if w.cluster.has_lasting_drain(host) => 'D',
@@ -23,7 +24,11 @@ fn fail_prolog(w: &mut World, node: NodeKey, task: TaskKey) {
     let attempt = w.assign(node, &[task])[0];
     let report = HookReport::PrologFailed { task, reason: "over quota".to_owned() };
     w.ok(Action::HostHook { host: w.node(node).host, report });
-    w.end(node, attempt, AttemptOutcome::Interrupted { exit_code: None, cause: RestartCause::PrologFailed });
+    w.end(
+        node,
+        attempt,
+        AttemptOutcome::Interrupted { exit_code: None, cause: RestartCause::PrologFailed },
+    );
 }
 
 pub fn gained_cores(w: &mut World) {
@@ -42,17 +47,22 @@ pub fn health(w: &mut World) {
     let peer = |w: &World, host| w.cluster.host(host).unwrap().peer.clone();
     let at = w.now.plus_ms(3_600_000);
     w.ok(Action::HostDrainAt { peer: peer(w, planned), at, reason: "new disks".to_owned() });
-    w.change_node(disabled, NodeChange::DisableScheduling(DeallocationOption::TaskCompletion)).unwrap();
+    w.change_node(disabled, NodeChange::DisableScheduling(DeallocationOption::TaskCompletion))
+        .unwrap();
 
     for host in hosts {
-        w.ok(Action::HostHook { host, report: HookReport::Unhealthy { reason: "no GPU".to_owned() } });
+        w.ok(Action::HostHook {
+            host,
+            report: HookReport::Unhealthy { reason: "no GPU".to_owned() },
+        });
     }
     w.ok(Action::HostMaintain { peer: peer(w, maintained), begins: true });
     assert_eq!(drains(w, &nodes), "ddD");
     assert_eq!(count_rows(w, Table::HookFaults), 2);
     check(w);
 
-    let [.., refused] = hosts.map(|host| w.act(Action::HostHook { host, report: HookReport::Healthy }));
+    let [.., refused] =
+        hosts.map(|host| w.act(Action::HostHook { host, report: HookReport::Healthy }));
     assert_eq!(code(refused), RefusalCode::Fenced);
     assert_eq!(drains(w, &nodes), "..D");
     assert_eq!(w.cluster.planned_drain(planned).unwrap().at, at);
@@ -69,7 +79,8 @@ pub fn prolog_of_host(w: &mut World) {
     assert_eq!(drains(w, &nodes), "D.");
 }
 
-/// Two hosts are on trial twice. Another person's prolog passes the first time, and fails the second time.
+/// Two hosts are on trial twice. Another person's prolog passes the first time, and fails the
+/// second time.
 pub fn prolog_of_owner(w: &mut World) {
     let (lab, nodes @ [first, second, spare]) = Lab::new(w, "trial");
     let host = w.node(second).host;
@@ -78,7 +89,10 @@ pub fn prolog_of_owner(w: &mut World) {
         fail_prolog(w, first, task);
         fail_prolog(w, second, task);
         assert_eq!(drains(w, &nodes), "...");
-        assert_eq!(w.job_record(&lab.job(name)).cluster_hold(), Some(ClusterHold::PrologFailed(host)));
+        assert_eq!(
+            w.job_record(&lab.job(name)).cluster_hold(),
+            Some(ClusterHold::PrologFailed(host))
+        );
         assert!(w.assign(spare, &[task]).is_empty());
         check(w);
         task

@@ -13,7 +13,8 @@ use lote_shared::spec::*;
 pub fn eligible(w: &mut World) {
     let (lab, []) = Lab::new(w, "eligible");
     let id = lab.job("held");
-    let start = StartConditions { hold: Hold::of_job(true), ..StartConditions::default() }.for_spec();
+    let start =
+        StartConditions { hold: Hold::of_job(true), ..StartConditions::default() }.for_spec();
     let task = submit(w, JobSpec { start, ..lab.spec("held", cores(2)) });
     let rows = count_rows(w, Table::Eligible);
 
@@ -34,7 +35,11 @@ pub fn growth(w: &mut World) {
 
     for (count, seconds, restarts) in [(2, 60, false), (4, 90, is_raised(w))] {
         w.pass_ms(1_000);
-        lab.patch(w, "wider", JobPatch { request: Some(Box::new(cores(count))), ..JobPatch::default() });
+        lab.patch(
+            w,
+            "wider",
+            JobPatch { request: Some(Box::new(cores(count))), ..JobPatch::default() },
+        );
         w.ok(Action::TaskPut {
             job: job_id(&lab.job("longer")),
             task: task_id("t"),
@@ -45,7 +50,10 @@ pub fn growth(w: &mut World) {
         });
 
         for task in [wider, longer] {
-            assert_eq!(w.rows.contains_key(&keys::ready_since(ACCOUNT, w.record(task).job)[..]), restarts);
+            assert_eq!(
+                w.rows.contains_key(&keys::ready_since(ACCOUNT, w.record(task).job)[..]),
+                restarts
+            );
         }
     }
 }
@@ -80,7 +88,10 @@ pub fn restore(w: &mut World) {
     assert!(w.assign(node, &tasks).is_empty());
     check(w);
 
-    w.ok(Action::JobStart { job: job_id(&lab.job("released")), change: StartChange::Release(Vec::new()) });
+    w.ok(Action::JobStart {
+        job: job_id(&lab.job("released")),
+        change: StartChange::Release(Vec::new()),
+    });
     w.run(node, released);
     w.ok(Action::RestoredJobs { jobs, are_held: false });
     assert_eq!([held, waits].map(|task| w.assign(node, &[task]).len()), [0, 1]);
@@ -89,12 +100,16 @@ pub fn restore(w: &mut World) {
 pub fn schedules(w: &mut World) {
     let (lab, []) = Lab::new(w, "schedules");
     let template = |priority| {
-        let notification = JobSpec { priority, manager: Some(Box::new(manager())), ..job_spec("any", "any") };
+        let notification =
+            JobSpec { priority, manager: Some(Box::new(manager())), ..job_spec("any", "any") };
         JobSpec { notification: Some(Box::new(notification)), ..lab.spec("any", cores(2)) }
     };
     let id = ScheduleId::new("often").unwrap();
-    let change =
-        |change| Action::ScheduleChange { schedule: id.clone(), condition: Condition::default(), change };
+    let change = |change| Action::ScheduleChange {
+        schedule: id.clone(),
+        condition: Condition::default(),
+        change,
+    };
 
     let recurrence = Recurrence { interval: Some(Span::from_secs(600)), ..Recurrence::default() };
     let spec = ScheduleSpec {

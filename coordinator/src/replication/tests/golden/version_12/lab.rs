@@ -1,4 +1,5 @@
-//! Gives each part of the history its own pool, machines and people, so that the parts do not affect each other.
+//! Gives each part of the history its own pool, machines and people, so that the parts do not
+//! affect each other.
 
 use crate::state::machines::SLOTS_MAX;
 use crate::state::testing::*;

@@ -14,7 +14,8 @@ pub fn limit_cores(w: &mut World, each: Option<u32>) {
     w.ok(Action::LimitEach { name: "cores".to_owned(), each });
 }
 
-/// Starts a task after a long wait. Returns whether the start counted as that of its owner's overdue job.
+/// Starts a task after a long wait. Returns whether the start counted as that of its owner's
+/// overdue job.
 fn starts_overdue(w: &mut World, lab: &Lab, node: NodeKey, task: TaskKey) -> bool {
     lab.set_rules(w, PoolRulesPatch { overdue_s: Some(Some(120)), ..PoolRulesPatch::default() });
     w.pass_ms(120_000);
@@ -22,7 +23,8 @@ fn starts_overdue(w: &mut World, lab: &Lab, node: NodeKey, task: TaskKey) -> boo
     w.rows.contains_key(&keys::overdue_start(ACCOUNT, w.cluster.owner(w.record(task).job))[..])
 }
 
-/// After the raise, a person's overdue job is the one of the highest priority instead of the oldest.
+/// After the raise, a person's overdue job is the one of the highest priority instead of the
+/// oldest.
 pub fn overdue_by_priority(w: &mut World) {
     let (lab, [node]) = Lab::new(w, "priority");
     lab.task(w, "oldest", cores(2));
@@ -83,12 +85,16 @@ pub fn lending(w: &mut World) {
     limit_cores(w, None);
 }
 
-/// An idle task ends only after the pool's time, if its job is not exempt, and if its worker confirms promptly.
+/// An idle task ends only after the pool's time, if its job is not exempt, and if its worker
+/// confirms promptly.
 pub fn idle_gpus(w: &mut World) {
     let (lab, [node]) = Lab::new(w, "idle");
-    lab.set_rules(w, PoolRulesPatch { reclaim_idle_s: Some(Some(600)), ..PoolRulesPatch::default() });
-    let [idles, waits] =
-        ["idles", "waits"].map(|name| lab.task(w, name, Demand { resources: MACHINE, ..Demand::default() }));
+    lab.set_rules(
+        w,
+        PoolRulesPatch { reclaim_idle_s: Some(Some(600)), ..PoolRulesPatch::default() },
+    );
+    let [idles, waits] = ["idles", "waits"]
+        .map(|name| lab.task(w, name, Demand { resources: MACHINE, ..Demand::default() }));
     let attempt = w.run(node, idles);
     let waiter = w.record(waits).job;
 
@@ -99,13 +105,18 @@ pub fn idle_gpus(w: &mut World) {
     }
     check(w);
 
-    // The worker also answers without a question, because questions are events and do not reach the state hash.
+    // The worker also answers without a question, because questions are events and do not reach the
+    // state hash.
     let reclaim = |w: &mut World, delay_ms| {
         w.ok(Action::MakeRoom { job: waiter, attempts: vec![attempt] });
-        let is_asked = w.take_events().iter().any(|event| matches!(event, Event::ConfirmIdle { .. }));
+        let is_asked =
+            w.take_events().iter().any(|event| matches!(event, Event::ConfirmIdle { .. }));
         let answers = Some(IdleQuestion { waiter, asked: w.now });
         w.pass_ms(delay_ms);
-        w.ok(Action::IdleReport { node, report: IdleReport { attempt, idle: Some(span), answers } });
+        w.ok(Action::IdleReport {
+            node,
+            report: IdleReport { attempt, idle: Some(span), answers },
+        });
         (is_asked, w.record(idles).state())
     };
     w.pass_ms(599_999);
@@ -132,7 +143,9 @@ pub fn successors(w: &mut World) {
     w.run(of_wide, wide);
 
     let slot_mib = MACHINE.memory_mib / u64::from(MACHINE.cores);
-    for (name, memory_mib, may_wait) in [("large", slot_mib + 1, false), ("small", slot_mib, is_raised(w))] {
+    for (name, memory_mib, may_wait) in
+        [("large", slot_mib + 1, false), ("small", slot_mib, is_raised(w))]
+    {
         let resources = Resources { cores: 1, memory_mib, gpus: 0 };
         let task = lab.task(w, name, Demand { resources, ..Demand::default() });
         assert!(w.assign(of_wide, &[task]).is_empty());

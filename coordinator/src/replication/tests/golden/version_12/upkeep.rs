@@ -1,4 +1,5 @@
-//! Surveys, histories and reboots of machines, tokens that grant trust, and the time of the last backup.
+//! Surveys, histories and reboots of machines, tokens that grant trust, and the time of the last
+//! backup.
 
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
@@ -6,7 +7,8 @@ use crate::state::keys::Table;
 use crate::state::members::history::{HISTORY_MAX, HostEvent};
 use crate::state::testing::*;
 use crate::state::{
-    Action, ClusterSettings, Condition, HostRecord, MembershipCode, RefusalCode, Replacing, TokenClaim,
+    Action, ClusterSettings, Condition, HostRecord, MembershipCode, RefusalCode, Replacing,
+    TokenClaim,
 };
 use lote_shared::model::*;
 
@@ -78,7 +80,8 @@ pub fn departed_node(w: &mut World) {
     assert_eq!(w.cluster.host_of_node(node).is_some(), is_raised(w));
 }
 
-/// A machine reboots once it is idle. If an operator drains it before the reboot ends, it stays drained.
+/// A machine reboots once it is idle. If an operator drains it before the reboot ends, it stays
+/// drained.
 pub fn reboot(w: &mut World) {
     let (lab, [node]) = Lab::new(w, "reboot");
     let HostRecord { key: host, peer, .. } = host_of(w, node);
@@ -160,8 +163,11 @@ pub fn backup(w: &mut World) {
 
 /// A token grants trust to one worker, and only once.
 pub fn trust_token(w: &mut World) {
-    let settings =
-        ClusterSettings { cluster_id: "lab".to_owned(), lease_ms: 30_000, ca_certificate: String::new() };
+    let settings = ClusterSettings {
+        cluster_id: "lab".to_owned(),
+        lease_ms: 30_000,
+        ca_certificate: String::new(),
+    };
     w.ok(Action::ClusterInit { settings: Box::new(settings) });
     let token = TokenId(1);
     let secret_hash = [7; 32];
