@@ -14,16 +14,16 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::engine::Engine;
 use lote_coordinator::replication::{Config, open};
-use lote_coordinator::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
-use lote_coordinator::state::testing::{
+use lote_core::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
+use lote_core::state::testing::{
     ACCOUNT, admit_worker, capacity, exited, host_joined, job_id, job_spec, pool_id, pool_spec,
     task_add, task_id,
 };
-use lote_coordinator::state::version::NEWEST;
-use lote_coordinator::state::{Action, Outcome};
-use lote_shared::model::{DependsOn, DisableTasks, NodeKey, TaskIdRange, TaskKey, TaskTies};
-use lote_shared::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
-use lote_shared::spec::{JobPatch, JobSpec};
+use lote_core::state::version::NEWEST;
+use lote_core::state::{Action, Outcome};
+use lote_types::model::{DependsOn, DisableTasks, NodeKey, TaskIdRange, TaskKey, TaskTies};
+use lote_types::protocol::host::{AttemptEnd, AttemptReport, NodePhase};
+use lote_types::spec::{JobPatch, JobSpec};
 use std::error::Error;
 use std::future::Future;
 use std::sync::Arc;

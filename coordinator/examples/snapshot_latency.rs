@@ -11,11 +11,11 @@ use lote_coordinator::replication::{
     Applier, EngineMachine, Machine as _, MachineDisks, Payload, Snapshots, StateMachine,
     TypeConfig,
 };
-use lote_coordinator::state::testing::{ACCOUNT, job_id, job_spec, pool_spec, task_add};
-use lote_coordinator::state::version::NEWEST;
-use lote_coordinator::state::{Action, Cluster, Command, IdempotencyKey};
 use lote_coordinator::store::{MemoryStore, SwitchStore, rows};
-use lote_shared::model::Timestamp;
+use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_spec, task_add};
+use lote_core::state::version::NEWEST;
+use lote_core::state::{Action, Cluster, Command, IdempotencyKey};
+use lote_types::model::Timestamp;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{CommittedLeaderId, Entry, EntryPayload, LogId};
 use std::error::Error;

@@ -6,9 +6,9 @@
 
 use lote_coordinator::clock::monotonic;
 use lote_coordinator::replication::Config;
-use lote_coordinator::state::keys;
 use lote_coordinator::store::{SledStore, Store, Write, rows};
-use lote_shared::model::{AccountId, Attempt, NodeKey, TaskKey};
+use lote_core::state::keys;
+use lote_types::model::{AccountId, Attempt, NodeKey, TaskKey};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::error::Error;

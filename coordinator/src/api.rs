@@ -4,8 +4,6 @@ pub mod batch;
 pub mod blob;
 pub mod console_tokens;
 pub mod content;
-#[doc(hidden)]
-pub mod made;
 pub mod management;
 #[cfg(test)]
 mod manual;
@@ -14,9 +12,6 @@ pub mod odata;
 pub(crate) mod pages;
 pub mod retries;
 mod versions;
-
-#[doc(hidden)]
-pub use retries as again;
 
 /// Whether the client uses HTTPS, directly or through a reverse proxy. A client that lies harms
 /// only itself: the result affects only the links in its own responses, and HTTPS-only signatures.

@@ -1,4 +1,4 @@
-//! Attributes changes to their callers for the audit log ([`crate::state::audit`]). A task-local
+//! Attributes changes to their callers for the audit log ([`lote_core::state::audit`]). A task-local
 //! variable holds the caller of the current API request, and most changes proposed for the request
 //! record that caller.
 //!
@@ -6,13 +6,13 @@
 //! job's or container's entry.
 
 use crate::auth::bearer::Door;
-use crate::state::access::AccessChange;
-use crate::state::audit::{Agent, AuditedChange};
-use crate::state::blobs::BlobAction;
-use crate::state::command::{NodeChange, ScheduleChange};
-use crate::state::people::roster::PersonChange;
-use crate::state::{Action, ClusterVersion};
-use lote_shared::spec::StartChange;
+use lote_core::state::access::AccessChange;
+use lote_core::state::audit::{Agent, AuditedChange};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::command::{NodeChange, ScheduleChange};
+use lote_core::state::people::roster::PersonChange;
+use lote_core::state::{Action, ClusterVersion};
+use lote_types::spec::StartChange;
 
 tokio::task_local! {
     static AGENT: Agent;

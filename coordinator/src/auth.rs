@@ -12,7 +12,7 @@ pub mod token;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 
 pub use lote_api::credentials::{sign, verifies};
 

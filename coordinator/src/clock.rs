@@ -1,7 +1,7 @@
 //! The coordinator's only access to the clocks of the machine. The pure decision logic gets the
 //! time as an argument.
 
-use crate::leader::Now;
+use lote_core::leader::Now;
 
 pub use lote_shared::clock::{files_ms, monotonic, monotonic_ms, wall};
 

@@ -7,7 +7,7 @@ use crate::replication::{CLOCK_OFF_MS, ContentRoom, Replica};
 use lote_shared::chunks::CHUNK;
 use lote_shared::chunks::store::Room;
 use lote_shared::network::{Incoming, Network, OpenError, PeerId, Protocol};
-use lote_shared::protocol::condition::Condition;
+use lote_types::protocol::condition::Condition;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,13 +16,13 @@ pub use holding::Turn;
 use crate::audit;
 use crate::clock::monotonic;
 use crate::leadership::Leadership;
-use crate::state::{
+use crate::store::{self, Store};
+use lote_core::state::{
     Action, Batch, Cluster, ClusterVersion, Command, Event, IdempotencyKey, Reply, Stamp,
     read_task_spec, version,
 };
-use crate::store::{self, Store};
-use lote_shared::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
-use lote_shared::spec::TaskSpec;
+use lote_types::model::{AccountId, EnvironmentSetting, JobKey, TaskKey, Timestamp, UserIdentity};
+use lote_types::spec::TaskSpec;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::panic::Location;
@@ -193,10 +193,12 @@ impl Engine {
         self.fence.as_ref().map_or(Ok(()), Fence::check)?;
         self.check_version(&command.action)?;
         let bytes = command.encode(self.encoding_version()).map_err(|error| match error {
-            lote_shared::protocol::codec::Error::TooLarge { size, limit } => {
+            lote_types::protocol::codec::Error::TooLarge { size, limit } => {
                 Unavailable::TooLarge { size, limit }
             }
-            _ => Unavailable::TooLarge { size: u64::MAX, limit: crate::state::command::SIZE_MAX },
+            _ => {
+                Unavailable::TooLarge { size: u64::MAX, limit: lote_core::state::command::SIZE_MAX }
+            }
         })?;
         // The conversion cannot overflow, because a command is far smaller than 4 GiB.
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);

@@ -21,9 +21,9 @@ pub mod throttle;
 
 pub use lote_api::credentials::{join_token as token, pin};
 
-use crate::state::ClusterSettings;
 use authority::Authority;
 use libp2p::multiaddr::Protocol;
+use lote_core::state::ClusterSettings;
 use lote_shared::network::{Multiaddr, multiaddr};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -33,7 +33,3 @@ pub mod store;
 pub mod tunnels;
 pub mod versions;
 mod web;
-
-pub use lote_api::fragments;
-pub use lote_core::{autoscale, leader, scheduling, state};
-pub use lote_shared::manual;

@@ -12,14 +12,14 @@ use crate::engine::{Engine, Unavailable};
 use crate::leadership::Leadership;
 use crate::replication::membership::Roster;
 use crate::replication::{self, MemberId, Replica, Start};
-use crate::state::{
+use futures::future::BoxFuture;
+use lote_core::state::{
     Action, Admission, Cluster, ClusterSettings, Endpoints, Event, MemberRecord, MembershipCode,
     Refusal, RefusalCode, Replacing, Reply, keys,
 };
-use futures::future::BoxFuture;
-use lote_shared::model::MemberRole;
 use lote_shared::network::{Network, PeerId, Role};
 use lote_shared::protocol::members::Member;
+use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -58,9 +58,9 @@ pub use types::{Member, MemberId, Replies, TypeConfig, Types};
 
 use self::apply::{applier, snapshot};
 use crate::engine::Engine;
-use crate::state::version::Unsupported;
-use crate::state::{Cluster, LoadError};
 use crate::store::{MemoryStore, SwitchStore};
+use lote_core::state::version::Unsupported;
+use lote_core::state::{Cluster, LoadError};
 use lote_shared::network::{self as net, Multiaddr, Network};
 use std::io;
 use std::ops::RangeInclusive;

@@ -8,8 +8,8 @@
 use crate::engine::Engine;
 use crate::members::insist;
 use crate::service::Error;
-use crate::state::{Action, ClusterVersion, Condition, JobRecord};
-use lote_shared::model::{DisableTasks, JobKey};
+use lote_core::state::{Action, ClusterVersion, Condition, JobRecord};
+use lote_types::model::{DisableTasks, JobKey};
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;

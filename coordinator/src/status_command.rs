@@ -6,10 +6,10 @@
 
 use crate::api::native::health;
 use crate::api::native::status::{StatusSources, Viewer};
-use crate::state::Cluster;
 use lote_api::status::Health;
+use lote_core::state::Cluster;
 use lote_shared::hook;
-use lote_shared::words::printable;
+use lote_types::words::printable;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

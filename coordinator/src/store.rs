@@ -39,11 +39,11 @@ pub enum Error {
     Full(String),
     /// The data to be stored belongs to a cluster version that this build does not know.
     #[error(transparent)]
-    Version(#[from] crate::state::version::Unsupported),
+    Version(#[from] lote_core::state::version::Unsupported),
 }
 
-impl From<lote_shared::protocol::codec::Error> for Error {
-    fn from(error: lote_shared::protocol::codec::Error) -> Error {
+impl From<lote_types::protocol::codec::Error> for Error {
+    fn from(error: lote_types::protocol::codec::Error) -> Error {
         Error::Damaged(format!("a row cannot be decoded: {error}"))
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::node_files::{HostFiles, OPEN_TIMEOUT, REQUEST_TIMEOUT};
 use lote_shared::network::{Incoming, Protocol, Stream, StreamError};
-use lote_shared::protocol::tunnel::{Answer, Request};
+use lote_types::protocol::tunnel::{Answer, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;

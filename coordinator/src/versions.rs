@@ -4,19 +4,20 @@
 //! Every coordinator reports its build to the others ([`serve`]), and periodically asks for their
 //! builds ([`Versions`]) and their health ([`conditions`]). The answers are kept only in memory.
 //! They appear in `lote status`, and the leader includes them in its proposal to raise the version,
-//! so that the state machine can check it. The rules are in [`crate::state::version`].
+//! so that the state machine can check it. The rules are in [`lote_core::state::version`].
 
 use crate::clock;
 use crate::conditions;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
 use crate::replication;
-use crate::state::version::{self, SupportedVersions, UpgradePlan, prospect};
-use crate::state::{Action, ClusterVersion, keys};
 use futures::future::join_all;
+use lote_core::state::version;
+use lote_core::state::version::{SupportedVersions, UpgradePlan, prospect};
+use lote_core::state::{Action, ClusterVersion, keys};
 use lote_shared::network::{Incoming, Network, PeerId, Protocol};
-use lote_shared::protocol::build::Build;
-use lote_shared::protocol::condition::Condition;
+use lote_types::protocol::build::Build;
+use lote_types::protocol::condition::Condition;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! The clocks of the machine, for coordinators and commands. Pure code gets the time as an
 //! argument.
 
-use crate::model::Timestamp;
+use lote_types::model::Timestamp;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

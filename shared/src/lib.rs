@@ -1,8 +1,6 @@
 //! Code that coordinators, workers and commands share: domain types, wire messages, the network and
 //! the chunk store.
 //!
-//! * [`model`], [`protocol`], [`software`], [`spec`], [`typed`], [`versions`] and [`words`]:
-//!   re-exported from `lote-types`.
 //! * [`network`]: libp2p identity, admission, sessions and streams. Independent of batch computing.
 //! * [`chunks`]: the content-addressed chunk store, manifests, and the fetcher.
 //! * [`folders`]: snapshots of folders, and the results that come back to them.
@@ -32,5 +30,3 @@ pub mod sparse;
 pub mod trust;
 pub mod turns;
 pub mod voucher;
-
-pub use lote_types::{model, software, spec, typed, versions, words};

@@ -1,10 +1,5 @@
-//! The messages between members: re-exported from `lote-types`, plus the code that needs streams or
-//! network addresses.
+//! The parts of the protocol between members that need streams or network addresses. The messages
+//! themselves are in `lote_types::protocol`.
 
 pub mod data;
 pub mod members;
-
-pub use lote_types::protocol::{
-    build, codec, condition, delivery, files, folder, host, people, results, session, storage,
-    swarm, tunnel,
-};

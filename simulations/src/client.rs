@@ -11,7 +11,7 @@ use crate::scenario::Scenario;
 use crate::simulation::{Event, World};
 use crate::work::{self, Step};
 use crate::world::Source;
-use lote_coordinator::state::{Action, Outcome, RefusalCode, Reply};
+use lote_core::state::{Action, Outcome, RefusalCode, Reply};
 
 const TIMEOUT_MS: u64 = 3_000;
 /// The first pause before a retry, as in azure-core: 0.8 s. It doubles with each retry.
@@ -192,7 +192,7 @@ impl Clients {
         };
         let is_done = match reply {
             Ok(Outcome::TasksAdded(added)) => {
-                let good = |result: &Result<_, lote_coordinator::state::Refusal>| match result {
+                let good = |result: &Result<_, lote_core::state::Refusal>| match result {
                     Ok(_) => true,
                     Err(refusal) => there(refusal.code),
                 };

@@ -9,9 +9,9 @@ use lote_simulations::scenario::BUILT_IN;
 use lote_simulations::{
     Counts, Options, Report, Sabotage, Scenario, Violation, html, raft as members, run, run_with,
 };
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::{Output, table};
 use lote_terminal::sim::{Sim, What};
+use lote_types::typed::duration::Seconds;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 use std::path::Path;

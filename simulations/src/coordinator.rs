@@ -34,8 +34,8 @@ use disk::Disk;
 use front::ClientRequests;
 use leader::{Leader, Waiter};
 use lote_coordinator::replication::{ClockCore, Reading};
-use lote_coordinator::state::{Batch, Cluster, Command, IdempotencyKey, Reply};
-use lote_shared::model::Timestamp;
+use lote_core::state::{Batch, Cluster, Command, IdempotencyKey, Reply};
+use lote_types::model::Timestamp;
 use raft::{
     ELECTION_MAX_MS, ELECTION_MIN_MS, Entry, HEARTBEAT_MS, Letter, LogPosition, Raft, Words,
 };

@@ -19,9 +19,9 @@ mod restarts_are_allowed;
 mod results_are_true;
 mod targets_are_reached_or_explained;
 
-use lote_coordinator::state::invariants::Watch;
-use lote_coordinator::state::{Batch, Cluster, TaskPlace, keys};
-use lote_shared::model::{AttemptRef, DependsOn, TaskId, TaskKey};
+use lote_core::state::invariants::Watch;
+use lote_core::state::{Batch, Cluster, TaskPlace, keys};
+use lote_types::model::{AttemptRef, DependsOn, TaskId, TaskKey};
 use std::fmt;
 
 pub use reads_are_linearizable::TaskTally;

@@ -6,9 +6,9 @@
 //! effects on the leader are dropped or duplicated. Bugs in the log, the connections and the keeper
 //! are single lines in the simulator's own versions of those components.
 
-use lote_coordinator::state::{Action, Cluster, Command};
-use lote_shared::model::{AccountId, AttemptOutcome, PoolKey};
-use lote_shared::protocol::host::AttemptEnd;
+use lote_core::state::{Action, Cluster, Command};
+use lote_types::model::{AccountId, AttemptOutcome, PoolKey};
+use lote_types::protocol::host::AttemptEnd;
 
 /// Defines an enum of bugs, each with a description and the name of the scenario that exposes it.
 macro_rules! bugs {

@@ -5,10 +5,10 @@
 
 use crate::faults::Kind;
 use crate::world::Stream;
-use lote_coordinator::autoscale::Formula;
-use lote_coordinator::state::INSTANCES_MAX;
-use lote_shared::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Ranks, Resources};
-use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
+use lote_core::autoscale::Formula;
+use lote_core::state::INSTANCES_MAX;
+use lote_types::model::{Demand, FaultRules, HostCapacity, Machine, PoolRules, Ranks, Resources};
+use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

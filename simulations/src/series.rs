@@ -5,8 +5,8 @@
 //! trace.
 
 use crate::numbered::of_number;
-use lote_coordinator::state::Cluster;
-use lote_shared::model::NodeState;
+use lote_core::state::Cluster;
+use lote_types::model::NodeState;
 use serde::Serialize;
 
 /// The maximum number of samples of a run.
@@ -153,8 +153,8 @@ impl Series {
 
     /// Computes `waited` and `took` from the task records at the end of the run.
     pub fn conclude(&mut self, cluster: &Cluster) {
-        let since = |task: &lote_coordinator::state::TaskRecord,
-                     at: Option<lote_shared::model::Timestamp>| {
+        let since = |task: &lote_core::state::TaskRecord,
+                     at: Option<lote_types::model::Timestamp>| {
             at.map(|at| at.0.saturating_sub(task.created.0))
         };
         self.waited = Percentiles::of(

@@ -16,12 +16,12 @@ use crate::world::{
     Arrival, Due, Machine, Network, NetworkSettings, Notice, Queue, Random, SessionId, Side,
     Source, Stream, Trace, Way,
 };
-use lote_coordinator::state::Cluster;
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::codec;
-use lote_shared::protocol::host::{Frame, Hello, HostMessage, LeaderMessage, Welcome};
-use lote_shared::protocol::session::Resume;
-use lote_shared::protocol::swarm;
+use lote_core::state::Cluster;
+use lote_types::model::Timestamp;
+use lote_types::protocol::codec;
+use lote_types::protocol::host::{Frame, Hello, HostMessage, LeaderMessage, Welcome};
+use lote_types::protocol::session::Resume;
+use lote_types::protocol::swarm;
 use serde::Serialize;
 
 /// Cluster time at the beginning of a run.

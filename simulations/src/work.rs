@@ -6,17 +6,17 @@
 
 use crate::scenario::{JobScenario, Scenario};
 use crate::world::{Random, Stream};
-use lote_coordinator::state::autoscale::INTERVAL_LEAST_MS;
-use lote_coordinator::state::command::TaskAdd;
-use lote_coordinator::state::people::OWNER;
-use lote_coordinator::state::people::recent::TurnRules;
-use lote_coordinator::state::{Action, keys, version};
-use lote_shared::model::{
+use lote_core::state::autoscale::INTERVAL_LEAST_MS;
+use lote_core::state::command::TaskAdd;
+use lote_core::state::people::OWNER;
+use lote_core::state::people::recent::TurnRules;
+use lote_core::state::{Action, keys, version};
+use lote_types::model::{
     AccountId, DependencyAction, DependsOn, ExitConditions, ExitOptions, JobConstraints, JobId,
     Others, PoolId, PoolRules, ResourceFile, ResourceSource, Span, TaskConstraints, TaskId,
     TaskIdRange, TaskTies,
 };
-use lote_shared::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
+use lote_types::spec::{AutoScale, JobSpec, MultiInstance, PoolSpec, TaskSpec};
 use std::ops::Range;
 
 /// The first account.

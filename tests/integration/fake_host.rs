@@ -2,16 +2,16 @@
 //! A task with the command `forever` never ends, a task with the command `gap` ends when
 //! [`FakeHost::end_gap_tasks`] is called, and any other task ends at once with exit code 0.
 
-use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
 use lote_shared::network::{
     Config, Identity, Multiaddr, Network, PeerId, Protocol, ReceiveHalf, Role, SendHalf,
 };
-use lote_shared::protocol::host::{
+use lote_shared::protocol::members::{self, Member};
+use lote_types::model::{AttemptOutcome, AttemptRef, BootId, HostCapacity, NodeKey, Timestamp};
+use lote_types::protocol::host::{
     Answer, AttemptEnd, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage,
     LeaderRedirect, NodePhase, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
-use lote_shared::protocol::members::{self, Member};
-use lote_shared::protocol::session::{Limits, Session};
+use lote_types::protocol::session::{Limits, Session};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -5,14 +5,14 @@
 use lote_coordinator::auth::blob::sas::{ContainerSas, sign_container};
 use lote_coordinator::clock;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_coordinator::state::blobs::BlobAction;
-use lote_coordinator::state::{Action, testing};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::{Action, testing};
 use lote_shared::chunks::ChunkStore;
-use lote_shared::model::{
+use lote_shared::network::{Config, Identity, Network, Role};
+use lote_types::model::{
     Attempt, AttemptRef, ContainerDestination, FailureInfo, NodeKey, OutputFile, Producer,
     ResourceFile, ResourceSource, TaskKey, UploadCondition,
 };
-use lote_shared::network::{Config, Identity, Network, Role};
 use lote_worker::attempt::fetch::fetch_all;
 use lote_worker::attempt::http::{HttpStore, Limits};
 use lote_worker::attempt::own::OwnStore;

@@ -8,11 +8,11 @@ use lote_coordinator::pools::GroupStatus;
 use lote_coordinator::pools::faults::{Fault, Faults};
 use lote_coordinator::pools::guard::ActorStep;
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_coordinator::state::{Action, Condition, testing};
-use lote_shared::model::{
+use lote_core::state::{Action, Condition, testing};
+use lote_shared::network::Identity;
+use lote_types::model::{
     AccountId, DeallocationOption, JobId, PoolId, PoolKey, Span, TaskId, TaskState,
 };
-use lote_shared::network::Identity;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use lote_coordinator::data::swarm::{Holdings, Swarm as Plan};
 use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, FileWriter, Manifest, Position, Walk};
 use lote_shared::network::{Config, Identity, Multiaddr, Network, PeerId, Protocol, Role, Stream};
 use lote_shared::protocol::data;
-use lote_shared::protocol::swarm::{Request, Response, UNIT_FOLLOWS};
+use lote_types::protocol::swarm::{Request, Response, UNIT_FOLLOWS};
 use lote_worker::swarm::{Bundle, Rates, Swarm};
 use std::collections::BTreeMap;
 use std::io;

@@ -10,10 +10,10 @@
 mod fake_leader;
 
 use fake_leader::{Leader, NODE, grant, launch, worker};
+use lote_keeper::client::{KeeperConfig, connect};
+use lote_keeper::process::ProcessSpec;
+use lote_keeper::wire::{Event, Request};
 use lote_shared::network::Identity;
-use lote_worker::keeper::client::{KeeperConfig, connect};
-use lote_worker::keeper::process::ProcessSpec;
-use lote_worker::keeper::wire::{Event, Request};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -132,7 +132,7 @@ fn main() {
     if let [_, command, _, directory] = arguments.as_slice()
         && command == "keeper"
     {
-        return lote_worker::keeper::run(Path::new(directory)).unwrap();
+        return lote_keeper::run(Path::new(directory)).unwrap();
     }
     let tasks = arguments.get(1).map_or(5_000, |text| text.parse().unwrap());
     let runtime =

@@ -3,7 +3,7 @@
 //! At boot a worker may start before the network or the name service. It then begins with a guess,
 //! and looks again whenever it has reached a leader.
 
-use lote_shared::model::{FaultSubject, MachineFault};
+use lote_types::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 //! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs
 //! backwards here. Before the first frame from a leader, it is the machine's own time of day.
 
-use crate::keeper::sys::boottime_ms;
 use crate::node::machine::Now;
-use lote_shared::model::Timestamp;
+use lote_keeper::sys::boottime_ms;
+use lote_types::model::Timestamp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -3,10 +3,10 @@
 
 use crate::context::HostContext;
 use crate::files::Roots;
-use crate::keeper::wire::Request;
 use crate::users::{TaskUsers, ids};
-use lote_shared::model::{HostCondition, HostSurvey};
-use lote_shared::protocol::host::HostMessage;
+use lote_keeper::wire::Request;
+use lote_types::model::{HostCondition, HostSurvey};
+use lote_types::protocol::host::HostMessage;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -8,8 +8,8 @@
 
 use crate::session::Coordinator;
 use lote_shared::network::{Multiaddr, Network, PeerId, Role};
-use lote_shared::protocol::codec;
 use lote_shared::protocol::members::{self, Member, ParsedMember, member};
+use lote_types::protocol::codec;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};

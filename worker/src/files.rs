@@ -20,18 +20,20 @@ pub use packs::Packs;
 use crate::attempt::actor::{AttemptName, key};
 use crate::beneath::open_beneath;
 use crate::folders::requests::FolderRequests;
-use crate::keeper::measure::{self, Measured};
 use crate::layout::NODE_DIRECTORIES;
 use crate::logins::Logins;
 use crate::logs::LogUploads;
 use crate::machine::Machine;
 use crate::node::log::NodeLog;
 use crate::users::rights::{self, acting_as};
-use crate::{names, removal};
 use listing::{ListQuery, Listings};
-use lote_shared::model::{LiveUse, NodeKey, Timestamp};
+use lote_keeper::measure;
+use lote_keeper::measure::Measured;
+use lote_keeper::removal;
+use lote_shared::file_names;
 use lote_shared::network::{Incoming, Stream};
-use lote_shared::protocol::files::{Error, Operation, Properties, Request, Response};
+use lote_types::model::{LiveUse, NodeKey, Timestamp};
+use lote_types::protocol::files::{Error, Operation, Properties, Request, Response};
 use packs::is_of_packs;
 use parking_lot::{RwLock, RwLockReadGuard};
 use rustix::fs::{
@@ -54,7 +56,7 @@ use tokio::io::AsyncWriteExt;
 const ENTRIES_MAX: u32 = 1_000;
 const PATH_LENGTH_MAX: usize = 4_096;
 /// The number of components in the path of a task's directory
-/// (`lote_shared::model::task_directory`).
+/// (`lote_types::model::task_directory`).
 const TASK_DEPTH: usize = 4;
 /// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
 const CONTENT: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
@@ -68,7 +70,7 @@ pub struct Served {
     pub root: PathBuf,
     pub packs: Arc<Packs>,
     pub log: NodeLog,
-    pub keeper: crate::keeper::client::KeeperLink,
+    pub keeper: lote_keeper::client::KeeperLink,
 }
 
 /// The root directories of the nodes whose files are served. The host loop fills this map, and the
@@ -363,7 +365,7 @@ impl Root {
         if path.len() > PATH_LENGTH_MAX || path.contains('\0') || is_of_packs(path) {
             return Err(Error::NotFound);
         }
-        match (self.open_named(path.as_bytes(), flags), names::of_text(path)) {
+        match (self.open_named(path.as_bytes(), flags), file_names::of_text(path)) {
             (Err(Error::NotFound), Some(meant)) => self.open_named(meant.as_bytes(), flags),
             (found, _) => found,
         }
@@ -424,7 +426,7 @@ impl Root {
             parent.is_empty().then(|| NODE_DIRECTORIES.iter().find(|own| **own == name)).flatten();
         let parent = self.open(parent, OFlags::PATH | OFlags::DIRECTORY)?;
         let look = |name: &OsStr| statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW);
-        let (name, stat) = match (look(OsStr::new(name)), names::of_text(name)) {
+        let (name, stat) = match (look(OsStr::new(name)), file_names::of_text(name)) {
             (Err(Errno::NOENT), Some(meant)) => {
                 let stat = look(&meant);
                 (meant, stat)

@@ -26,12 +26,12 @@ mod unsent;
 
 use crate::attempt::own::OwnStore;
 use crate::attempt::transfer::{Retries, retrying};
-use crate::keeper::mounts::NamespacePlan;
-use crate::removal::remove_tree;
 use crate::users::User;
 use changes::Base;
 use futures::{StreamExt, TryStreamExt, stream};
 use layout::Layout;
+use lote_keeper::mounts::NamespacePlan;
+use lote_keeper::removal::remove_tree;
 use lote_shared::folders::is_python_environment;
 use lote_shared::turns::Turns;
 use parking_lot::Mutex;

@@ -30,8 +30,6 @@ use crate::context::{HostContext, Trust, signal};
 use crate::coordinators::Coordinators;
 use crate::files::Roots;
 use crate::hooks::HookRunner;
-use crate::keeper::client::{self, KeeperConnection};
-use crate::keeper::wire::{self, Event, Exit, Request};
 use crate::known_folders::KnownFolders;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::NodeJournal;
@@ -45,13 +43,17 @@ use crate::{condition, load};
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
 use inputs::{HostInput, HostInputs};
-use lote_shared::model::{
+use lote_keeper::client;
+use lote_keeper::client::KeeperConnection;
+use lote_keeper::wire;
+use lote_keeper::wire::{Event, Exit, Request};
+use lote_shared::network::Network;
+use lote_types::model::{
     AttemptRef, BootId, GPU_PERCENT, Grant, NodeKey, Others, Timestamp, Usage,
 };
-use lote_shared::network::Network;
-use lote_shared::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, Part, Welcome};
-use lote_shared::protocol::session::LeaseClock;
-use lote_shared::versions::host as released;
+use lote_types::protocol::host::{Hello, HostMessage, LeaderMessage, NodeGrant, Part, Welcome};
+use lote_types::protocol::session::LeaseClock;
+use lote_types::versions::host as released;
 use parking_lot::Mutex;
 use reboot::Rebooter;
 use std::collections::{BTreeMap, BTreeSet};
@@ -325,7 +327,7 @@ impl Host {
     /// Loads the nodes from disk and gives each node its attempts that the keeper still tracks.
     fn load(
         &mut self,
-        running: Vec<crate::keeper::wire::Running>,
+        running: Vec<lote_keeper::wire::Running>,
         exited: Vec<(Exit, Vec<u8>)>,
     ) -> std::io::Result<()> {
         let mut adopted: BTreeMap<NodeKey, Vec<(AttemptName, Adopted)>> = BTreeMap::new();
@@ -346,7 +348,7 @@ impl Host {
                 }
                 Ok(None) => {
                     tracing::warn!(path = %path.display(), "removing a directory that belongs to no node");
-                    let _ = crate::removal::remove_tree(&path);
+                    let _ = lote_keeper::removal::remove_tree(&path);
                 }
                 Err(error) => {
                     tracing::warn!(path = %path.display(), %error, "could not read the journal of a node")
@@ -578,7 +580,7 @@ impl Host {
             name: self.config.name.clone(),
             boot: self.context.boot,
             capacity,
-            software: lote_shared::software::name().to_owned(),
+            software: lote_types::software::name().to_owned(),
             address: self.config.address.get(),
             nodes: self.nodes.keys().copied().collect(),
             attempts,
@@ -654,7 +656,7 @@ impl Host {
         }
         // Remove any existing directory: it is a leftover, since no node of this host has this id.
         let directory = self.context.node_directory(&grant.node_id);
-        let journal = crate::removal::remove_tree(&directory)
+        let journal = lote_keeper::removal::remove_tree(&directory)
             .and_then(|()| NodeJournal::create(&directory, self.context.boot, &grant));
         let journal = journal
             .map_err(|error| tracing::error!(%error, "could not write the journal of a node"))

@@ -8,7 +8,7 @@
 //!
 //! For ownership and permissions, see [`crate::users::rights`].
 
-use lote_shared::model::{JobId, TaskId, task_directory};
+use lote_types::model::{JobId, TaskId, task_directory};
 use std::path::{Path, PathBuf};
 
 pub use lote_shared::file_names::inside;

@@ -54,9 +54,6 @@ pub mod tunnel;
 pub mod user_process;
 pub mod users;
 
-use lote_shared::file_names as names;
-
-pub use lote_keeper::{self as keeper, removal};
 pub use session::Coordinator;
 
 use attempt::http::{HttpStore, Limits};
@@ -71,13 +68,13 @@ use host::{Control, Supervisor};
 use logins::Logins;
 use logs::LogUploads;
 use lote_shared::chunks::{self, ChunkStore};
-use lote_shared::model::{
+use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
+use lote_shared::voucher::SOCKETS;
+use lote_types::model::{
     CONTAINERS_LABEL, HostCapacity, Machine, PortRange, USER_LABEL, USERS_LABEL,
 };
-use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
-use lote_shared::protocol::files::LOGINS_LABEL;
-use lote_shared::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
-use lote_shared::voucher::SOCKETS;
+use lote_types::protocol::files::LOGINS_LABEL;
+use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use rustix::fs::Mode;
 use std::ffi::OsString;
 use std::io;
@@ -231,7 +228,7 @@ impl Worker {
         if config.reserved_disk_bytes == 0 {
             config.reserved_disk_bytes = (disk / 10).min(RESERVED_DISK_MAX);
         }
-        for (name, value) in lote_shared::versions::host::FEATURE_LABELS {
+        for (name, value) in lote_types::versions::host::FEATURE_LABELS {
             config.capacity.labels.push((name.to_owned(), value.to_owned()));
         }
         config.capacity.labels.push((PROTOCOL_LABEL.to_owned(), PROTOCOL.to_string()));
@@ -265,7 +262,7 @@ impl Worker {
             config
                 .capacity
                 .labels
-                .push((lote_shared::spec::slurm::mail::LABEL.to_owned(), String::new()));
+                .push((lote_types::spec::slurm::mail::LABEL.to_owned(), String::new()));
         }
         let identity = match config.identity.clone() {
             Some(identity) => identity,

@@ -2,8 +2,8 @@
 
 use crate::machine::memory_mib;
 use crate::outgoing::Outgoing;
-use lote_shared::model::{MachineLoad, Part};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::model::{MachineLoad, Part};
+use lote_types::protocol::host::HostMessage;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -5,11 +5,11 @@
 //! worker, node and expiry, so a restarted worker recognises its users and removes no others.
 
 use crate::clock::Clock;
-use crate::keeper::wire::Credentials;
 use crate::users::ids::is_pool_id;
 use crate::users::rights::acting_as;
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::files::{Error, Login, LoginTerms};
+use lote_keeper::wire::Credentials;
+use lote_types::model::Timestamp;
+use lote_types::protocol::files::{Error, Login, LoginTerms};
 use parking_lot::Mutex;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

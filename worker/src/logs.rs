@@ -6,8 +6,8 @@
 use crate::attempt::transfer::{Error as TransferError, Retries, Sink, retrying, shown};
 use crate::files::{NodeFiles, Served, in_memory};
 use futures::{StreamExt, stream};
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::files::Error;
+use lote_types::model::Timestamp;
+use lote_types::protocol::files::Error;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -176,7 +176,7 @@ mod tests {
             root: root.path().to_owned(),
             packs,
             log: Default::default(),
-            keeper: crate::keeper::client::KeeperLink::closed(),
+            keeper: lote_keeper::client::KeeperLink::closed(),
         };
         let names = |time| {
             find(&node, time).iter().map(|name| name.display().to_string()).collect::<Vec<_>>()

@@ -14,11 +14,11 @@ pub use gpus::AMD_GPUS;
 pub(crate) use gpus::VISIBLE_GPUS;
 pub use reader::read_gpus;
 
-use crate::keeper::scope::allowed_mib;
-use crate::keeper::sys::boottime_ms;
 use cores::Cores;
 use gpus::Gpus;
-use lote_shared::model::{
+use lote_keeper::scope::allowed_mib;
+use lote_keeper::sys::boottime_ms;
+use lote_types::model::{
     EnvironmentSetting, FaultSubject, MachineFault, NodeKey, Resources, TaskKey,
 };
 use offer::GpuChoice;

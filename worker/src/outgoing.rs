@@ -5,13 +5,13 @@
 //! final report. When the leader acknowledges that message, the node is informed and lets the
 //! keeper discard the exit record.
 
-use lote_shared::model::{
+use lote_types::model::{
     AttemptRef, BootReport, FAULTS_PROTOCOL, HOOKS_PROTOCOL, HookReport, NodeKey, REBOOT_PROTOCOL,
     SURVEY_PROTOCOL,
 };
-use lote_shared::protocol::host::{Frame, HostMessage};
-use lote_shared::protocol::session::{Accept, Error, Limits, Resume, Resumed, Session};
-use lote_shared::versions::host as released;
+use lote_types::protocol::host::{Frame, HostMessage};
+use lote_types::protocol::session::{Accept, Error, Limits, Resume, Resumed, Session};
+use lote_types::versions::host as released;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -324,9 +324,9 @@ fn weigh(message: &HostMessage) -> (u64, Option<(NodeKey, Vec<AttemptRef>)>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::{Attempt, AttemptOutcome, TaskKey, Timestamp};
-    use lote_shared::protocol::host::{AttemptEnd, AttemptReport};
-    use lote_shared::protocol::session::SessionId;
+    use lote_types::model::{Attempt, AttemptOutcome, TaskKey, Timestamp};
+    use lote_types::protocol::host::{AttemptEnd, AttemptReport};
+    use lote_types::protocol::session::SessionId;
 
     const NODE: NodeKey = NodeKey(1);
 

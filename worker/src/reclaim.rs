@@ -3,7 +3,7 @@
 
 use crate::attempt::packages;
 use crate::beneath::open_beneath;
-use crate::removal::remove_in;
+use lote_keeper::removal::remove_in;
 use rustix::fs::{AtFlags, FileType, OFlags, ftruncate, statat};
 use std::ffi::CString;
 use std::fs::{self, File};

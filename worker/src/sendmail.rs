@@ -1,7 +1,7 @@
 //! Hands a job's mail to the machine's `sendmail`.
 
 use crate::users::User;
-use lote_shared::spec::slurm::mail::Mail;
+use lote_types::spec::slurm::mail::Mail;
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -9,17 +9,18 @@
 use crate::attempt::own::Home;
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
-use crate::keeper::sys::boottime_ms;
 use crate::outgoing::{Acknowledged, LeaderBuild, Outgoing};
 use crate::search::{Search, Try};
+use lote_keeper::sys::boottime_ms;
 use lote_shared::network::{
     Multiaddr, Network, OpenError, PeerId, Protocol, ReceiveHalf, SendHalf, Stream, StreamError,
 };
-use lote_shared::protocol::host::{
+use lote_types::protocol::host::{
     Answer, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease, Welcome,
 };
-use lote_shared::protocol::session::{self, LeaseClock};
-use lote_shared::versions::host as released;
+use lote_types::protocol::session;
+use lote_types::protocol::session::LeaseClock;
+use lote_types::versions::host as released;
 use parking_lot::Mutex;
 use rand::Rng;
 use serde::de::DeserializeOwned;

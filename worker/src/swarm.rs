@@ -1,5 +1,5 @@
 //! Downloads large files of the cluster's storage from the peers that the coordinator names, and
-//! serves them to other peers (`lote_shared::protocol::swarm`).
+//! serves them to other peers (`lote_types::protocol::swarm`).
 //!
 //! All tasks of the host that need a file share one download. The download keeps a stream to the
 //! coordinator that this host has its session with, and pulls from the first source named there. It
@@ -18,10 +18,10 @@ use lote_shared::network::{
     Incoming, Multiaddr, Network, OpenError, Patient, PeerId, Protocol, Stream,
 };
 use lote_shared::protocol::data::{self, StreamError};
-use lote_shared::protocol::swarm::{
+use lote_shared::turns::Turns;
+use lote_types::protocol::swarm::{
     ADDRESSES_MAX, LEAST, Request, Response, SOURCES_MAX, Source, Trouble,
 };
-use lote_shared::turns::Turns;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

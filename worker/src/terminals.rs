@@ -6,10 +6,10 @@
 
 mod screen;
 
-use crate::keeper::sys;
-use crate::keeper::terminals::{find, resize};
-use lote_shared::model::TerminalSize;
-use lote_shared::protocol::tunnel::BLOCK_MAX;
+use lote_keeper::sys;
+use lote_keeper::terminals::{find, resize};
+use lote_types::model::TerminalSize;
+use lote_types::protocol::tunnel::BLOCK_MAX;
 use parking_lot::Mutex;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use screen::Screen;

@@ -6,10 +6,10 @@
 
 use crate::attempt::actor::{AttemptName, key};
 use crate::files::Roots;
-use crate::keeper::guests;
 use crate::terminals::{Terminals, View};
+use lote_keeper::guests;
 use lote_shared::network::{Incoming, ReceiveHalf, SendHalf, Stream, StreamError};
-use lote_shared::protocol::tunnel::{Answer, BLOCK_MAX, Frame, Request, To};
+use lote_types::protocol::tunnel::{Answer, BLOCK_MAX, Frame, Request, To};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

@@ -9,11 +9,11 @@ mod wire;
 
 pub use child::serve;
 
-use crate::keeper::sys::boottime_ms;
 use crate::users::User;
+use lote_keeper::sys::boottime_ms;
 use lote_shared::chunks::{CHUNK, Manifest};
-use lote_shared::protocol::delivery::Delivery;
-use lote_shared::protocol::results::DeliveryOrder;
+use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::results::DeliveryOrder;
 use parking_lot::Mutex;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;

@@ -19,16 +19,13 @@ pub mod rights;
 
 use ids::{is_pool_id, number};
 use lote_keeper::users::Credentials;
-use lote_shared::model::{
+use lote_types::model::{
     AutoUserScope, ElevationLevel, FailureInfo, Owner, Person, TaskKey, UserIdentity,
 };
-use lote_shared::protocol::host::NodeGrant;
+use lote_types::protocol::host::NodeGrant;
 use serde::Deserialize;
 use std::path::Path;
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use lote_keeper::users::is_pool_id as is_own;
 
 /// The users that this host's tasks may run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -256,7 +253,7 @@ fn pool_of(node: &NodeGrant) -> String {
 mod tests {
     use super::*;
     use lote_keeper::users::POOL_IDS_FIRST;
-    use lote_shared::model::{AccountId, NodeKey, UserAccount};
+    use lote_types::model::{AccountId, NodeKey, UserAccount};
 
     fn node(pool: &str, node_id: &str) -> NodeGrant {
         NodeGrant {

@@ -172,7 +172,7 @@ fn page(seen: &BTreeMap<String, BTreeMap<String, bool>>) -> String {
             let says = match seen.get(row) {
                 Some(tests) => {
                     let test = |(name, passed): (&String, &bool)| {
-                        if passed { format!("`{name}`") } else { format!("**failed**: `{name}`") }
+                        if *passed { format!("`{name}`") } else { format!("**failed**: `{name}`") }
                     };
                     tests.iter().map(test).collect::<Vec<_>>().join(", ")
                 }

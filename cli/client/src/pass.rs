@@ -10,9 +10,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_shared::clock;
-use lote_shared::model::Person;
 use lote_shared::pass::{ANSWER_MAX, Interfaces, Pass, SOCKET_END, Wish};
 use lote_shared::voucher::SOCKETS;
+use lote_types::model::Person;
 use serde::de::DeserializeOwned;
 use std::fs;
 use std::io::{Read, Write};
@@ -363,7 +363,7 @@ fn read<T: DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::Timestamp;
+    use lote_types::model::Timestamp;
 
     fn pass(batch: &str) -> Pass {
         Pass {

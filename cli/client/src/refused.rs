@@ -3,7 +3,7 @@
 
 use super::{Method, message_of};
 use lote_api::errors::Code;
-use lote_shared::model::pool::POOLS_MAX;
+use lote_types::model::pool::POOLS_MAX;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::fmt::{self, Display, Formatter};

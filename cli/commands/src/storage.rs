@@ -7,8 +7,8 @@ mod place;
 mod upkeep;
 
 use lote_client::options::{ClientOptions, client};
-use lote_shared::model::file::COPIES_MAX;
-use lote_terminal::duration::Seconds;
+use lote_types::model::file::COPIES_MAX;
+use lote_types::typed::duration::Seconds;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use upkeep::Upkeep;

@@ -1,9 +1,10 @@
 //! Formats times and durations for people. Output for programs has absolute times in UTC.
 
 use lote_jobs::local_time;
-use lote_shared::model::{Span, Timestamp};
-use lote_shared::{clock, words};
-use lote_terminal::duration::Seconds;
+use lote_shared::clock;
+use lote_types::model::{Span, Timestamp};
+use lote_types::typed::duration::Seconds;
+use lote_types::words;
 use serde_json::Value;
 use std::str::FromStr;
 

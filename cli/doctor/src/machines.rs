@@ -8,7 +8,7 @@ use lote_api::states::MemberState;
 use lote_api::status::{self, Status};
 use lote_client::Client;
 use lote_jobs::submit::pools;
-use lote_shared::model::PoolState;
+use lote_types::model::PoolState;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;

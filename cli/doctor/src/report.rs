@@ -1,7 +1,7 @@
 //! The outcomes of the checks, as text and as JSON. Pure.
 
-use lote_shared::typed::hostlist::sort_key;
 use lote_terminal::output::one_line;
+use lote_types::typed::hostlist::sort_key;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// The exit code if a machine did not answer in time, or none could be checked.

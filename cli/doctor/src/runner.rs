@@ -13,7 +13,7 @@ use lote_api::submission::Submission;
 use lote_client::person::Person;
 use lote_client::{Client, code_of, is_passing, outage, refused};
 use lote_jobs::submit::send;
-use lote_shared::model::{Demand, HostChoice, Resources, SignalTarget};
+use lote_types::model::{Demand, HostChoice, Resources, SignalTarget};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::cell::Cell;

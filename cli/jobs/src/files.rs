@@ -17,8 +17,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use lote_client::env_file::ENV_FILE;
 use lote_client::{Client, Listed, code_of};
 use lote_shared::folders::index;
-use lote_shared::model::file::FILES_PREFIX as PREFIX;
-use lote_shared::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
+use lote_types::model::file::FILES_PREFIX as PREFIX;
+use lote_types::spec::process::{FileSums, SUMS_FILE, TREE_FILE};
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use sha2::Sha256;
@@ -27,10 +27,8 @@ use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 
 /// The key of the job's metadata item that names the container.
-pub use lote_shared::model::FILES_METADATA as METADATA;
+pub use lote_types::model::FILES_METADATA as METADATA;
 
-#[doc(hidden)]
-pub use self::FileOptions as Carried;
 const FILES_MAX: usize = 100_000;
 /// How many containers are searched for files that are already uploaded.
 const LOOKED_AT: usize = 20;

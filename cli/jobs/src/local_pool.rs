@@ -1,7 +1,7 @@
 //! The pool of one node with the cores of this machine.
 
 use lote_api::azure_pool::machine;
-use lote_shared::model::catalogue::Catalogue;
+use lote_types::model::catalogue::Catalogue;
 use serde_json::{Value, json};
 
 /// The metadata key that marks a pool as created with `--here`.

@@ -2,8 +2,8 @@
 
 use chrono::{DateTime, Local, NaiveTime};
 use lote_shared::clock;
-use lote_shared::model::Timestamp;
-use lote_shared::typed::moment;
+use lote_types::model::Timestamp;
+use lote_types::typed::moment;
 
 /// Like [`moment::coming`], but `22:00` is the next time that the local clock shows this.
 pub fn coming(text: &str) -> Result<Timestamp, String> {

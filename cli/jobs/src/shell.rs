@@ -3,8 +3,6 @@
 pub mod forward;
 mod terminal;
 
-#[doc(hidden)]
-pub use lote_terminal::tty::{LocalTerminal as Here, RawMode as Raw};
 pub use terminal::typed;
 
 use crate::follow;

@@ -38,10 +38,10 @@ use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client, show};
 use lote_client::{Client, code_of, hints, secret_arguments};
 use lote_shared::clock;
-use lote_shared::model::Terminal;
-use lote_shared::typed::numbers::Numbers;
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::Output;
+use lote_types::model::Terminal;
+use lote_types::typed::duration::Seconds;
+use lote_types::typed::numbers::Numbers;
 use place::PlaceOptions;
 use prepare::{Destination, PreparedJob};
 use resources::ResourceOptions;
@@ -53,13 +53,6 @@ use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use task_set::TaskSet;
-
-/// The paths that these items had in release 7732dae.
-#[doc(hidden)]
-pub mod sbatch {
-    pub use super::slurm::{Directive, OPTIONS, directives, foreign_directive as of_others};
-    pub use lote_shared::typed::duration::slurm_seconds as seconds;
-}
 
 /// How many characters of a job's name go into its id. Ids are limited to 64 characters, including
 /// a `-notify` suffix.
@@ -148,7 +141,7 @@ pub struct Submit {
     /// Whether tasks keep running (`run`), or end and start again (`stop`), when their worker
     /// reaches no coordinator [default: the pool's rule]
     #[arg(long, value_name = "run|stop")]
-    if_cut_off: Option<lote_shared::model::IfCutOff>,
+    if_cut_off: Option<lote_types::model::IfCutOff>,
     /// Never start a task twice: the task fails if its machine is lost or it is preempted
     #[arg(long, conflicts_with_all = ["retries", "retry_memory"])]
     no_requeue: bool,

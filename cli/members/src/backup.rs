@@ -17,13 +17,13 @@ use lote_client::refused::NO_ROUTE;
 use lote_client::{Client, code_of, is_passing};
 use lote_coordinator::replication::recover::{read_snapshot, restore as restore_state};
 use lote_coordinator::restored;
-use lote_coordinator::state::{Cluster, ClusterVersion};
+use lote_core::state::{Cluster, ClusterVersion};
+use lote_keeper::removal::remove_tree;
 use lote_shared::chunks::read::references;
 use lote_shared::chunks::seal::{self, Seal};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest};
 use lote_shared::clock;
 use lote_terminal::output::Output;
-use lote_worker::removal::remove_tree;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -217,7 +217,7 @@ async fn take(
     }
     let list = List {
         format: FORMAT,
-        software: lote_shared::software::name().to_owned(),
+        software: lote_types::software::name().to_owned(),
         created: clock::wall().to_string(),
         index,
         state_hash,

@@ -15,7 +15,7 @@ use lote_coordinator::join::authority::{Authority, ServerCertificate, hex};
 use lote_coordinator::join::message::Member;
 use lote_coordinator::join::token::Token;
 use lote_coordinator::members;
-use lote_coordinator::state::ClusterSettings;
+use lote_core::state::ClusterSettings;
 use lote_shared::clock;
 pub use lote_shared::machine::name as machine_name;
 use lote_shared::protocol::members as protocol;

@@ -117,7 +117,7 @@ fn open_log(data_dir: &Path) -> io::Result<File> {
 fn start_background(log: File) -> anyhow::Result<bool> {
     // An inherited pipe or lock would keep the caller, such as `ssh` or `flock`, waiting for as
     // long as the cluster runs.
-    lote_worker::keeper::sys::keep_files();
+    lote_keeper::sys::keep_files();
 
     let mut command = Command::new(std::env::current_exe()?);
     command.args(std::env::args_os().skip(1).filter(|word| word != "--")).arg("--background");

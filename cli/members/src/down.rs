@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
 use lote_client::data_dir::ACCOUNT_FILE;
-use lote_shared::model::TaskState;
+use lote_types::model::TaskState;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;

@@ -4,8 +4,8 @@ use crate::member_settings::{JOIN_PORT, P2P_BIND};
 use anyhow::Context;
 use lote_client::personal;
 use lote_coordinator::data::upkeep;
-use lote_shared::model::PortRange;
-use lote_shared::spec::slurm;
+use lote_types::model::PortRange;
+use lote_types::spec::slurm;
 use lote_worker::users::TaskUsers;
 use serde::Deserialize;
 use std::ffi::OsString;
@@ -343,7 +343,7 @@ impl UpSettings {
             self.workers
         );
         anyhow::ensure!(
-            lote_coordinator::state::LEASE_MS.contains(&self.lease_ms),
+            lote_core::state::LEASE_MS.contains(&self.lease_ms),
             "--lease-seconds {} must be 2 to 3600",
             self.lease_ms / 1000
         );

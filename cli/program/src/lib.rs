@@ -3,34 +3,25 @@
 
 mod help;
 
-#[doc(hidden)]
-pub use {
-    lote_client::{
-        self as client,
-        members::set_drain,
-        runtime::{block_on, block_on_one},
-    },
-    lote_commands::job,
-    lote_jobs::{folder, shell, submit},
-    lote_shared::{clock, typed::numbers},
-};
-
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::{docs, names};
 use lote_client::refused::{self, Refused};
+use lote_client::runtime::block_on;
 use lote_commands::operate::{
     account, events, inspect, limit, members, node, person, status, turn, upgrade, usage,
 };
-use lote_commands::{app, console, login, pool, schedule, storage};
+use lote_commands::{app, console, job, login, pool, schedule, storage};
 use lote_jobs::shell::forward;
+use lote_jobs::submit;
 use lote_members::{
     backup, coordinator, demo, disk, down, init, member_settings, recover, service, settings, sim,
     temporary, up, worker,
 };
 use lote_shared::manual::Manual;
-use lote_shared::{open_files, software};
+use lote_shared::open_files;
 use lote_terminal::{log, reader};
+use lote_types::software;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -258,7 +249,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     }
     #[cfg(debug_assertions)]
     if std::env::var_os("LOTE_NEXT_BUILD").is_some() {
-        lote_coordinator::state::version::play_next_build();
+        lote_core::state::version::play_next_build();
     }
     let outcome = match arguments.command {
         Command::Up(up) => up::main(up),
@@ -327,7 +318,7 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
             .map(|()| ExitCode::SUCCESS)
             .map_err(Into::into),
         Command::Keeper { dir } => {
-            lote_worker::keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
+            lote_keeper::run(&dir).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
     };
     outcome.unwrap_or_else(|error| {

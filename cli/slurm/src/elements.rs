@@ -3,9 +3,9 @@
 
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_client::Client;
-use lote_shared::model::{JobKey, TaskId};
-use lote_shared::spec::slurm::ELEMENT_NUMBERS;
-use lote_shared::spec::{JobDependency, OtherJob};
+use lote_types::model::{JobKey, TaskId};
+use lote_types::spec::slurm::ELEMENT_NUMBERS;
+use lote_types::spec::{JobDependency, OtherJob};
 
 /// Maximum number of job numbers in the query of one request.
 const NUMBERS_AT_ONCE: usize = 200;

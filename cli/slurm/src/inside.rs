@@ -1,10 +1,12 @@
 //! Starts the script of a job, after setting up the job's variables, input and other machines.
 
-use crate::order::variables::{self, Here};
-use crate::order::{self, Order};
 use anyhow::{Context, bail};
 use lote_shared::clock;
 use lote_steps::{hosts, sys};
+use lote_types::spec::slurm;
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::variables;
+use lote_types::spec::slurm::variables::Here;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -24,10 +26,10 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
     let Some((program, arguments)) = words.split_first() else {
         bail!("`lote slurm inside` needs a program")
     };
-    let text = std::env::var(order::VARIABLE)
+    let text = std::env::var(slurm::VARIABLE)
         .context("`lote slurm inside` is for jobs that sbatch submits")?;
     let order: Order = serde_json::from_str(&text)
-        .with_context(|| format!("reading the variable {}", order::VARIABLE))?;
+        .with_context(|| format!("reading the variable {}", slurm::VARIABLE))?;
 
     // The script ignores a signal that is meant for steps; `srun` restores the signal for its
     // tasks.
@@ -65,9 +67,9 @@ fn become_job(words: &[OsString]) -> anyhow::Result<std::convert::Infallible> {
 
     // Apply `--input` only to the script: for a step from outside the job, standard input is the
     // socket to its launcher.
-    let is_script = Path::new(program).ends_with(lote_shared::spec::process::SCRIPT_FILE);
+    let is_script = Path::new(program).ends_with(lote_types::spec::process::SCRIPT_FILE);
     if let Some(pattern) = order.rare().stdin.as_ref().filter(|_| is_script) {
-        let path = order::file_name(pattern, &order, order.number, order.index(&here.task))
+        let path = slurm::file_name(pattern, &order, order.number, order.index(&here.task))
             .replace("%N", &here.host);
         command.stdin(std::fs::File::open(&path).with_context(|| format!("--input {path}"))?);
     }

@@ -4,7 +4,7 @@
 //! programs behave differently once they find `srun` or `sinfo`.
 
 use anyhow::{Context, bail, ensure};
-pub use lote_shared::spec::slurm::COMMANDS as NAMES;
+pub use lote_types::spec::slurm::COMMANDS as NAMES;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;

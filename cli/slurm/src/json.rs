@@ -7,7 +7,7 @@ pub mod nodes;
 
 use crate::VERSION;
 use crate::call::Call;
-use crate::order::steps::Exit;
+use lote_types::spec::slurm::steps::Exit;
 use serde_json::{Map, Value, json};
 
 /// The data parsers whose shapes this output has.

@@ -16,7 +16,6 @@ mod machines;
 #[cfg(test)]
 mod manual;
 mod node;
-pub mod order;
 mod record;
 #[cfg(test)]
 mod released;
@@ -39,7 +38,7 @@ mod user;
 #[cfg(feature = "fuzzing")]
 pub use lote_steps::mpi::pmi;
 
-use lote_shared::typed::hostlist;
+use lote_types::typed::hostlist;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 
 use lote_api::partitions::{Host, PATH, Partitions, PersonLimits};
 use lote_client::Client;
-use lote_shared::model::{Demand, HostChoice, Ranks, Resources, is_gpu_type};
+use lote_types::model::{Demand, HostChoice, Ranks, Resources, is_gpu_type};
 
 /// The limits in Slurm's TRES format: `cpu=8,gres/gpu=2`.
 pub fn tres(limits: &PersonLimits) -> String {

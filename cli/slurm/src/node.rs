@@ -4,7 +4,7 @@ use crate::table::Units;
 use lote_api::hosts::RebootPhase;
 use lote_api::partitions::Host;
 use lote_api::states::MemberState;
-use lote_shared::model::Resources;
+use lote_types::model::Resources;
 
 /// Describes a host in Slurm's terms.
 pub trait SlurmNode {

@@ -1,12 +1,12 @@
 //! Converts the cluster's job records into the rows that Slurm's commands print. Pure.
 
 use crate::hostlist;
-use crate::order::Order;
-use crate::order::steps::Exit;
 use crate::state::{Reason, State};
 use lote_api::views::{JobList, JobView, WaitCause, WaitingTasks};
 use lote_client::part;
-use lote_shared::model::{JobState, Resources};
+use lote_types::model::{JobState, Resources};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::steps::Exit;
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -318,7 +318,8 @@ impl Row {
             Part::One(index) => Some(index),
             _ => None,
         };
-        let path = crate::order::file_name(pattern, &self.job.order, self.job.number, index);
+        let path =
+            lote_types::spec::slurm::file_name(pattern, &self.job.order, self.job.number, index);
         let path = path.replace("%N", self.task.host.as_deref().unwrap_or("%N"));
         if path.is_empty() {
             path

@@ -333,9 +333,9 @@ fn of_step(row: &Row, step: &Step, name: &str, style: &Style) -> String {
         "JobID" | "JobIDRaw" => step.id_in(row),
         "JobName" => record.name.clone(),
         "State"
-            if record
-                .end
-                .is_some_and(|end| end.cause == crate::order::steps::StepCause::Cancelled) =>
+            if record.end.is_some_and(|end| {
+                end.cause == lote_types::spec::slurm::steps::StepCause::Cancelled
+            }) =>
         {
             format!("CANCELLED by {}", uid(row))
         }

@@ -13,7 +13,7 @@ use lote_client::jobs::signal;
 use lote_client::{Client, code_of, part};
 use lote_jobs::submit::getopt::Takes::{Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_shared::model::SignalTarget;
+use lote_types::model::SignalTarget;
 use serde_json::json;
 use std::process::ExitCode;
 

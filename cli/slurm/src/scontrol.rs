@@ -16,9 +16,9 @@ use lote_client::{Client, code_of, jobs, part};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
 use lote_jobs::submit::slurm::dependency::{self, job_and_index};
-use lote_shared::model::HostChoice;
-use lote_shared::spec::StartChange;
 use lote_terminal::output::one_line;
+use lote_types::model::HostChoice;
+use lote_types::spec::StartChange;
 use serde_json::json;
 use std::process::ExitCode;
 

@@ -9,8 +9,8 @@ use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::JobView;
 use lote_client::Client;
 use lote_jobs::submit::slurm::dependency::job_and_index;
-use lote_shared::typed::numbers::Range;
 use lote_steps::environment::variable;
+use lote_types::typed::numbers::Range;
 
 /// The part after the dot in `12.0` and `12.batch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use crate::{hostlist, json, machines};
 use lote_api::partitions::{Host, Partition, Partitions};
 use lote_jobs::submit::getopt::Takes::{Maybe, Nothing, Value};
 use lote_jobs::submit::getopt::{OptionSpec, ignored, refused, works};
-use lote_shared::model::PoolState;
+use lote_types::model::PoolState;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 

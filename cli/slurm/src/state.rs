@@ -3,7 +3,7 @@
 
 use crate::record::{Job, Task};
 use lote_api::views::{FailureCause, JobStatus, WaitCause};
-use lote_shared::model::TaskState;
+use lote_types::model::TaskState;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {

@@ -1,13 +1,14 @@
 //! The steps of jobs as `sacct` and `squeue --steps` show them: from the job's machine while the
 //! job runs, and from the cluster after the job has ended.
 
-use crate::order::steps::{self, Exit, ReportedSteps, StepCause, StepRecord};
 use crate::record::Row;
 use crate::selection::{Selection, StepId};
 use crate::state::State;
 use crate::table::Units;
 use futures::{StreamExt, stream};
 use lote_client::{Client, code_of, part};
+use lote_types::spec::slurm::steps;
+use lote_types::spec::slurm::steps::{Exit, ReportedSteps, StepCause, StepRecord};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -15,10 +15,10 @@ use lote_jobs::submit::slurm::dependency::{self, JobNaming, job_and_index};
 use lote_jobs::submit::slurm::rare::{self, PRIORITY_BASE};
 use lote_jobs::submit::slurm::{hosts, moments};
 use lote_shared::clock;
-use lote_shared::model::{Demand, HostChoice, Resources, Timestamp};
-use lote_shared::spec::StartChange;
-use lote_shared::typed::Memory;
-use lote_shared::typed::duration::slurm_seconds;
+use lote_types::model::{Demand, HostChoice, Resources, Timestamp};
+use lote_types::spec::StartChange;
+use lote_types::typed::Memory;
+use lote_types::typed::duration::slurm_seconds;
 use serde_json::json;
 use std::time::Duration;
 

@@ -13,5 +13,3 @@ pub mod reader;
 pub mod scenarios;
 pub mod sim;
 pub mod tty;
-
-pub use lote_types::typed::duration;

@@ -31,7 +31,7 @@ const COVERED_CRATES: [(&str, &[&str]); 4] = [
     ("lote_slurm", &["lote_steps"]),
 ];
 
-/// Repeats a directive for the crates that its target covers. `lote_worker::keeper`, the path of a
+/// Repeats a directive for the crates that its target covers. `lote_keeper`, the path of a
 /// re-export, means `lote_keeper`.
 fn implied_directives(directive: &str) -> Vec<String> {
     let mut implied = Vec::new();

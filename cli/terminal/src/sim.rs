@@ -1,9 +1,9 @@
 //! The arguments of `lote sim`. `lote` needs them for help, completion and quick answers;
 //! `lote-sim` runs the simulations.
 
-use crate::duration::Seconds;
 use crate::output::Output;
 use lote_types::typed::Memory;
+use lote_types::typed::duration::Seconds;
 use std::path::PathBuf;
 
 #[derive(Debug, clap::Subcommand)]

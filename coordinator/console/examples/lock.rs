@@ -9,15 +9,15 @@ use futures::stream::{StreamExt, iter};
 use lote_coordinator::auth::bearer::Claim;
 use lote_coordinator::engine::{Engine, Unavailable};
 use lote_coordinator::service::{Coordinator, CoordinatorConfig};
-use lote_coordinator::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
-use lote_coordinator::state::testing::{
+use lote_core::state::command::{Condition, SteppedRange, TaskAdd, TaskArray};
+use lote_core::state::testing::{
     ACCOUNT, admit_worker, capacity, host_joined, job_id, job_spec, pool_id, pool_spec, task_add,
     task_id,
 };
-use lote_coordinator::state::{Action, Outcome};
-use lote_shared::model::{AttemptFacts, DependsOn, TaskTies};
-use lote_shared::protocol::host::NodePhase;
-use lote_shared::spec::JobSpec;
+use lote_core::state::{Action, Outcome};
+use lote_types::model::{AttemptFacts, DependsOn, TaskTies};
+use lote_types::protocol::host::NodePhase;
+use lote_types::spec::JobSpec;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, COOKIE, ORIGIN, SET_COOKIE};
 use std::error::Error;

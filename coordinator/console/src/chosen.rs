@@ -6,8 +6,8 @@ use super::{PageRequest, runs};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::state::{Cluster, TaskRecord};
-use lote_shared::model::{JobId, JobKey, TaskId, TaskKey};
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{JobId, JobKey, TaskId, TaskKey};
 use serde_json::Value;
 use std::ops::{ControlFlow, RangeInclusive};
 

@@ -8,9 +8,9 @@ use super::words;
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::auth::rights::{Right, Thing, refusal};
-use lote_coordinator::state::Action;
-use lote_coordinator::state::blobs::{BlobAction, Item};
-use lote_shared::words::size;
+use lote_core::state::Action;
+use lote_core::state::blobs::{BlobAction, Item};
+use lote_types::words::size;
 use maud::html;
 
 /// Number of files listed per batch.

@@ -14,7 +14,7 @@ use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::response::Body;
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_coordinator::auth::rights::Right;
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::Value;

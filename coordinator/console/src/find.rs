@@ -6,8 +6,8 @@ use super::nodes::each;
 use super::{PageRequest, inputs};
 use lote_api::wording;
 use lote_coordinator::api::native::overview;
-use lote_coordinator::state::{Cluster, JobRecord};
-use lote_shared::model::{JobId, PoolKey, TaskId};
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{JobId, PoolKey, TaskId};
 use maud::html;
 use std::ops::ControlFlow;
 

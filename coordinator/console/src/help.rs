@@ -3,7 +3,7 @@
 use super::{ROOT, guarded, layout};
 use actix_web::http::header;
 use actix_web::{HttpResponse, web};
-use lote_coordinator::manual::{Manual, START};
+use lote_shared::manual::{Manual, START};
 use maud::{Markup, PreEscaped, html};
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 use serde::Deserialize;
@@ -127,7 +127,7 @@ fn drawn(text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_coordinator::manual::of_this_checkout;
+    use lote_shared::manual::of_this_checkout;
 
     #[test]
     fn headings_have_the_names_that_links_use() {

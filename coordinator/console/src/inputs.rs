@@ -8,7 +8,7 @@ use super::specs::SpecRedaction;
 use super::sweep::Input;
 use super::{PageRequest, guarded, runs};
 use actix_web::{HttpResponse, web};
-use lote_shared::model::{JobId, TaskId, TaskKey};
+use lote_types::model::{JobId, TaskId, TaskKey};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

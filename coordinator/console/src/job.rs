@@ -14,8 +14,8 @@ use super::{PageRequest, job_facts, job_failures, job_needs, job_tasks, map, res
 use lote_coordinator::api::native::inspect::results_report;
 use lote_coordinator::api::native::overview;
 use lote_coordinator::auth::rights::Right;
-use lote_coordinator::state::{Cluster, JobRecord};
-use lote_shared::model::{JobId, JobState};
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{JobId, JobState};
 use maud::{Markup, html};
 
 /// The data from which the sections of the job page are rendered.

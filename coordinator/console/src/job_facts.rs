@@ -8,8 +8,8 @@ use super::{PageRequest, inputs};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::events::TaskEvents;
-use lote_coordinator::state::{TaskEvent, TaskEventKind};
-use lote_shared::model::JobId;
+use lote_core::state::{TaskEvent, TaskEventKind};
+use lote_types::model::JobId;
 use maud::{Markup, html};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use super::specs::SpecRedaction;
 use super::{PageRequest, files, task};
 use lote_api::overview::JobOverview;
 use lote_coordinator::api::native::{measured, overview};
-use lote_shared::model::{JobKey, TaskKey, TaskState};
+use lote_types::model::{JobKey, TaskKey, TaskState};
 use maud::{Markup, html};
 
 /// Reads a job's overview, with the secrets in its URLs hidden. It is empty if the job has just

@@ -8,9 +8,9 @@ use super::{PageRequest, attention, job_overview, map, runs};
 use lote_api::overview::JobOverview;
 use lote_coordinator::api::batch::Caller;
 use lote_coordinator::api::native::jobs::{self, JobCursor, JobStatus, Order, find};
-use lote_coordinator::state::{Cluster, JobRecord};
-use lote_shared::model::{AFTER_VARIABLE, JobKey, JobState, Timestamp};
-use lote_shared::words::duration;
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{AFTER_VARIABLE, JobKey, JobState, Timestamp};
+use lote_types::words::duration;
 use maud::{Markup, html};
 
 const SHOWN: usize = 80;

@@ -70,7 +70,7 @@ use lote_coordinator::auth::blob::is_closed_to;
 use lote_coordinator::auth::rights::{Right, Thing};
 use lote_coordinator::data::container_rights;
 use lote_coordinator::service::{Configure, ConsoleSources};
-use lote_coordinator::state::access::Rights;
+use lote_core::state::access::Rights;
 use map::{DrawingCache, Strips};
 use serde_json::Value;
 use sign_in::Visitor;

@@ -9,7 +9,7 @@ use lote_api::status::{Host, shared_mark};
 use lote_api::upgrade::{Awaited, Version};
 use lote_coordinator::api::native::members::tokens as tokens_of;
 use lote_coordinator::api::native::status::facts;
-use lote_shared::model::{HostKey, Mib, Timestamp};
+use lote_types::model::{HostKey, Mib, Timestamp};
 use maud::{Markup, html};
 
 pub async fn page(ask: &PageRequest) -> Page {

@@ -9,10 +9,10 @@ use lote_api::members::{MadeToken, NewToken};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::members::{self, Admin};
 use lote_coordinator::api::native::storage::{Stores, begin_everywhere};
-use lote_coordinator::state::blobs::BlobAction;
-use lote_coordinator::state::{Action, keys};
-use lote_shared::model::{AccountId, MemberRole, TokenId};
-use lote_shared::protocol::storage::Work;
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::{Action, keys};
+use lote_types::model::{AccountId, MemberRole, TokenId};
+use lote_types::protocol::storage::Work;
 use serde_json::Value;
 
 const HOUR_S: u64 = 60 * 60;

@@ -8,8 +8,8 @@ use lote_api::nodes::{NodeSummary, PoolDetails};
 use lote_api::wording;
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::native::inspect::whole_pool;
-use lote_shared::model::NodeState;
-use lote_shared::model::pool::WHOLE_MACHINE;
+use lote_types::model::NodeState;
+use lote_types::model::pool::WHOLE_MACHINE;
 use maud::{Markup, html};
 use serde_json::Value;
 

@@ -23,10 +23,10 @@ use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::response::Body;
 use lote_coordinator::auth::rights::Right;
-use lote_coordinator::state::TaskRecord;
-use lote_coordinator::state::blobs::Item;
+use lote_core::state::TaskRecord;
+use lote_core::state::blobs::Item;
 use lote_shared::chunks::read;
-use lote_shared::model::{JobKey, TaskId, Timestamp};
+use lote_types::model::{JobKey, TaskId, Timestamp};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,7 @@ pub async fn open(
         }
         ResultLocation::Container(container) => {
             let account = ask.visitor.caller.account;
-            let find = |cluster: &lote_coordinator::state::Cluster| {
+            let find = |cluster: &lote_core::state::Cluster| {
                 cluster.blobs().blob(account, container, path).ok().map(|blob| blob.content)
             };
             let content = ask.console.api.engine.read(find).ok_or(Code::FileNotFound)?;
@@ -353,9 +353,9 @@ mod tests {
 
     #[test]
     fn a_file_belongs_to_its_task_though_the_clock_of_its_host_lags() {
-        use lote_coordinator::state::Action;
-        use lote_coordinator::state::testing::{World, exited};
-        use lote_shared::protocol::host::{AttemptEnd, AttemptReport};
+        use lote_core::state::Action;
+        use lote_core::state::testing::{World, exited};
+        use lote_types::protocol::host::{AttemptEnd, AttemptReport};
         let mut w = World::new();
         w.pool("p", 1, 1);
         w.job("j", "p");

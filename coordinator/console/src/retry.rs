@@ -6,8 +6,8 @@ use lote_api::retry::{Retried, Retry, Which};
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::retries;
 use lote_coordinator::auth::rights::Right;
-use lote_coordinator::state::JobRecord;
-use lote_shared::model::{JobId, JobState, UserIdentity};
+use lote_core::state::JobRecord;
+use lote_types::model::{JobId, JobState, UserIdentity};
 use maud::{Markup, html};
 
 pub async fn run_again(ask: &PageRequest, job: &str, which: Which) -> Result<Retried, Error> {

@@ -2,8 +2,8 @@
 //! `--resume` can add tasks at the end.
 
 use super::words::Kind;
-use lote_coordinator::state::{Cluster, TaskRecord};
-use lote_shared::model::{JobKey, TaskId};
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{JobKey, TaskId};
 
 /// Counts each task once, however often it was retried.
 pub fn task_count(cluster: &Cluster, job: JobKey) -> usize {

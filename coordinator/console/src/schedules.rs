@@ -10,10 +10,10 @@ use lote_coordinator::api::batch::access::AccessProperties;
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::auth::rights::{Right, may};
-use lote_coordinator::state::JobRecord;
-use lote_shared::model::{JobId, Span, Timestamp};
-use lote_shared::typed::duration::Seconds;
-use lote_shared::words::duration;
+use lote_core::state::JobRecord;
+use lote_types::model::{JobId, Span, Timestamp};
+use lote_types::typed::duration::Seconds;
+use lote_types::words::duration;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Shows the specs of jobs and tasks, with the parts that the visitor may not see redacted.
 
 use super::PageRequest;
-use lote_shared::model::{JobKey, NOTIFY_METADATA};
+use lote_types::model::{JobKey, NOTIFY_METADATA};
 use maud::{Markup, html};
 use serde_json::Value;
 use std::borrow::Cow;

@@ -9,9 +9,9 @@ use lote_api::storage::{CoordinatorStorage, StorageStatus};
 use lote_coordinator::api::native::storage::{Stores, shown};
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::data::container_rights;
-use lote_coordinator::state::blobs::{COPIES_MAX, Container, Item};
-use lote_shared::model::Timestamp;
-use lote_shared::words::size;
+use lote_core::state::blobs::{COPIES_MAX, Container, Item};
+use lote_types::model::Timestamp;
+use lote_types::words::size;
 use maud::{Markup, html};
 
 const ROWS: usize = 500;

@@ -4,7 +4,7 @@
 //! value, and which option takes the value.
 
 use super::words::natural_key;
-use lote_shared::typed::shell;
+use lote_types::typed::shell;
 
 /// An input of more words than this is shown as one value.
 const WORDS_MAX: usize = 12;

@@ -18,8 +18,8 @@ use lote_coordinator::api::native::inspect::whole_task;
 use lote_coordinator::api::native::measured;
 use lote_coordinator::auth::rights::Right;
 use lote_coordinator::node_files::HostFiles;
-use lote_shared::model::{JobId, JobState, OutputTo, TaskId, TaskState};
-use lote_shared::words::size;
+use lote_types::model::{JobId, JobState, OutputTo, TaskId, TaskState};
+use lote_types::words::size;
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -156,7 +156,7 @@ pub async fn in_use(ask: &PageRequest, task: (&str, &str)) -> Markup {
 
 fn attempts(attempts: &[AttemptDetails]) -> Markup {
     let moment = |at: &Option<String>| {
-        at.as_deref().and_then(lote_shared::model::Timestamp::parse).map(words::moment)
+        at.as_deref().and_then(lote_types::model::Timestamp::parse).map(words::moment)
     };
     html! {
         h2 { "Attempts" }

@@ -15,9 +15,9 @@ use super::words::{count, counted, natural_key};
 use draw::{Bar, Holder, Reserved, Row, SPANS, Scale};
 use lote_api::states::MemberState;
 use lote_coordinator::api::native::status::host_state;
-use lote_coordinator::scheduling::{Forecast, Reservation};
-use lote_coordinator::state::{Cluster, HostRecord, TaskPlace};
-use lote_shared::model::{AccountId, HostKey, JobId, JobKey, PoolId, Resources, Timestamp};
+use lote_core::scheduling::{Forecast, Reservation};
+use lote_core::state::{Cluster, HostRecord, TaskPlace};
+use lote_types::model::{AccountId, HostKey, JobId, JobKey, PoolId, Resources, Timestamp};
 use maud::html;
 use std::collections::{BTreeMap, BTreeSet};
 

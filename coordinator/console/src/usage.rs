@@ -11,7 +11,7 @@ use super::waiting::Outlook;
 use super::words::{count, counted, moment};
 use super::{PageRequest, nodes};
 use chart::{Chart, Of};
-use lote_shared::model::{AccountId, NodeState};
+use lote_types::model::{AccountId, NodeState};
 use maud::{Markup, html};
 
 /// How far back a chart goes.

@@ -3,8 +3,8 @@
 use lote_api::wording;
 use lote_coordinator::api::native::inspect::machine_name;
 use lote_coordinator::api::native::jobs::JobStatus;
-use lote_coordinator::state::{Cluster, TaskCounts, TaskPlace, TaskRecord};
-use lote_shared::model::{FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp};
+use lote_core::state::{Cluster, TaskCounts, TaskPlace, TaskRecord};
+use lote_types::model::{FailureInfo, NodeKey, NodeState, TaskResult, TaskState, Timestamp};
 use maud::{Markup, html};
 
 /// The label of the button that retries tasks without confirmation.

@@ -4,9 +4,9 @@
 use super::batch::BatchApi;
 use super::batch::errors::{Code, Error};
 use crate::auth::bearer::{Door, signed_token};
-use crate::state::Action;
-use crate::state::access::{AccessChange, AccessToken, Rights, TOKENS_MAX};
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::Action;
+use lote_core::state::access::{AccessChange, AccessToken, Rights, TOKENS_MAX};
+use lote_types::model::{AccountId, Timestamp};
 use rand::RngCore;
 
 /// Path prefix of the console's pages.

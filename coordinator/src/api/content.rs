@@ -12,19 +12,20 @@ mod tests;
 use self::access::Target;
 use crate::api::blob::BlobApi;
 use crate::api::blob::operation::Operation;
-use crate::state::blobs::{self, BlobAction, Headers, Item};
-use crate::state::{Condition, Outcome, RefusalCode};
+use lote_core::state::blobs;
+use lote_core::state::blobs::{BlobAction, Headers, Item};
+use lote_core::state::{Condition, Outcome, RefusalCode};
 use lote_shared::chunks::check::check;
 use lote_shared::chunks::fetch::{self, receive_chunk};
 use lote_shared::chunks::seal::Seal;
 use lote_shared::chunks::store::{Group, Hold};
 use lote_shared::chunks::{self, ChunkId, Manifest};
-use lote_shared::model::Producer;
 use lote_shared::network::PeerId;
 use lote_shared::protocol::data::{
     self, Blob, BlobHeaders, Error, HAVE_MAX, LIST_MAX, Request, Response, StreamError,
 };
-use lote_shared::protocol::results::{ResultFacts, ResultKind};
+use lote_types::model::Producer;
+use lote_types::protocol::results::{ResultFacts, ResultKind};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 

@@ -20,10 +20,10 @@ use super::batch::errors::{Code, Error};
 use super::batch::operations::Operation;
 use super::batch::response::{Answer, Body};
 use super::batch::{self, BatchApi, Caller};
-use crate::state::access::Rights;
 use actix_web::http::header::HeaderMap;
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
+use lote_core::state::access::Rights;
 use serde_json::{Value, json};
 
 /// Registers the routes; call this before registering any catch-all route.

@@ -3,10 +3,11 @@
 
 use super::batch::requests::{pool, task};
 use super::{batch, blob};
-use crate::state::people::quotas::Quota;
-use crate::state::{self, members};
 use expect_test::expect_file;
 use lote_api::sizes;
+use lote_core::state;
+use lote_core::state::members;
+use lote_core::state::people::quotas::Quota;
 
 #[test]
 fn the_manual_has_all_errors() {

@@ -48,8 +48,6 @@ pub mod upgrade;
 pub mod usage;
 
 pub use metrics::Metrics;
-#[doc(hidden)]
-pub use monitoring::{Monitoring as Ops, service};
 
 use super::batch::errors::Error;
 use actix_web::HttpResponse;

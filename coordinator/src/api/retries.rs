@@ -16,14 +16,14 @@ use super::batch::{BatchApi, Caller, lookup};
 use super::native::folders;
 use super::native::submission::{self, JobWriter};
 use crate::auth::rights::{Right, Thing, Who};
-use crate::state::command::{FirstTasks, WholeJob};
-use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
 use choice::{Choice, Wanted};
 use copy::Copier;
 use futures::{StreamExt, stream};
 use lote_api::retry::{Retried, Retry};
-use lote_shared::model::{AllTasksAction, JobId, JobKey, Person};
-use lote_shared::spec::JobSpec;
+use lote_core::state::command::{FirstTasks, WholeJob};
+use lote_core::state::{Action, Cluster, ClusterVersion, Condition, JobRecord, RETRIES_MAX};
+use lote_types::model::{AllTasksAction, JobId, JobKey, Person};
+use lote_types::spec::JobSpec;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A retry's id keeps at most this many characters of the job's id, because an id may have only 64.
@@ -299,7 +299,7 @@ impl Retrier<'_> {
         while let Some(reply) = replies.next().await {
             match reply? {
                 // `TaskNotCompleted` is harmless: another request has reactivated the task first.
-                Err(refusal) if refusal.code != crate::state::RefusalCode::TaskNotCompleted => {
+                Err(refusal) if refusal.code != lote_core::state::RefusalCode::TaskNotCompleted => {
                     return Err(refusal.into());
                 }
                 _ => {}

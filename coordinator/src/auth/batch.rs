@@ -7,7 +7,7 @@
 
 use super::{DateError, check_date, decode_signature, query_pairs, verifies};
 use actix_web::http::header::HeaderMap;
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 
 /// The signed parts of a request, exactly as received.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,6 @@
 //! Authentication by bearer token. The caller is a task with a token for its job ([`JobToken`]), a
 //! person whose machine has confirmed their identity ([`PersonToken`]), or a program with an access
-//! token of the account ([`crate::state::access`]).
+//! token of the account ([`lote_core::state::access`]).
 //!
 //! Programs that use `DefaultAzureCredential` do not send their configured token with requests.
 //! They exchange it for a token that is valid for up to a day ([`exchange`]), and send the new
@@ -13,13 +13,13 @@ use super::jwt;
 use super::person::PersonToken;
 use super::token::JobToken;
 use super::verifies;
-use crate::state::Cluster;
-use crate::state::access::{AccessToken, Rights};
-use crate::state::audit::Agent;
-use lote_shared::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
+use lote_core::state::Cluster;
+use lote_core::state::access::{AccessToken, Rights};
+use lote_core::state::audit::Agent;
+use lote_types::model::{AccountId, JobKey, MetadataItem, Owner, Timestamp};
 
 pub use lote_api::credentials::access_token::Claim;
-pub use lote_shared::model::pool::CONTAINERS;
+pub use lote_types::model::pool::CONTAINERS;
 
 /// Lifetime of a token returned by [`exchange`]: one day, as with an Azure managed identity.
 const EXCHANGED_S: u64 = 24 * 60 * 60;
@@ -245,9 +245,9 @@ pub fn exchange(text: &str, cluster: &Cluster, now: Timestamp) -> Option<(String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::Action;
-    use crate::state::access::{AccessChange, AccessToken};
-    use crate::state::testing::World;
+    use lote_core::state::Action;
+    use lote_core::state::access::{AccessChange, AccessToken};
+    use lote_core::state::testing::World;
 
     #[test]
     fn only_what_a_key_of_the_account_has_signed_is_good() {

@@ -12,11 +12,11 @@ pub mod shared_key;
 
 use super::bearer::Bearer;
 use super::{DateError, check_date, query_pairs};
-use crate::state::access::Rights;
-use crate::state::blobs::AccessPolicy;
-use crate::state::blobs::owners::SNAPSHOTS;
 use actix_web::http::header::HeaderMap;
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::access::Rights;
+use lote_core::state::blobs::AccessPolicy;
+use lote_core::state::blobs::owners::SNAPSHOTS;
+use lote_types::model::{AccountId, Timestamp};
 use std::net::IpAddr;
 
 /// The parts of a request that authorization needs, as received.

@@ -3,10 +3,10 @@
 //! alone determines the caller's rights.
 
 use super::{sign, verifies};
-use crate::state::{Cluster, ClusterVersion};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::{Cluster, ClusterVersion};
+use lote_types::model::{AccountId, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -91,8 +91,8 @@ pub fn open(text: &str, cluster: &Cluster, now: Timestamp) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::World;
-    use crate::state::{Action, ClusterSettings};
+    use lote_core::state::testing::World;
+    use lote_core::state::{Action, ClusterSettings};
     use serde_json::Value;
 
     const NOW: Timestamp = Timestamp(5_000);

@@ -6,11 +6,11 @@
 //! HMAC-SHA256 of the preceding text in URL-safe base64.
 
 use super::{sign, verifies};
-use crate::state::Cluster;
-use crate::state::access::User;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::Cluster;
+use lote_core::state::access::User;
+use lote_types::model::{AccountId, Timestamp};
 
 const PREFIX: &str = "lote3";
 /// Maximum length of a token in bytes; longer texts are rejected.
@@ -77,8 +77,8 @@ impl PersonToken {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::{World, worker};
-    use crate::state::{Action, ClusterSettings};
+    use lote_core::state::testing::{World, worker};
+    use lote_core::state::{Action, ClusterSettings};
 
     #[test]
     fn a_token_is_good_for_hours_and_while_its_worker_is_trusted() {
@@ -86,7 +86,7 @@ mod tests {
         w.ok(Action::MemberAdmit {
             token: None,
             admission: Box::new(worker("w1")),
-            replacing: crate::state::Replacing::AtOnce,
+            replacing: lote_core::state::Replacing::AtOnce,
         });
         let user = User { name: "LAB\\ann.b".to_owned(), id: 1_001, by: Some("w1".to_owned()) };
         let token = PersonToken { account: "lote".to_owned(), user, expires: 60 };

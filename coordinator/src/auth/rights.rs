@@ -1,7 +1,7 @@
 //! Authorization rules: one table for the Batch API, the routes under `/lote`, Blob Storage and the
 //! console. `docs/security.md` documents the table for users. All functions are pure.
 
-use lote_shared::model::Owner;
+use lote_types::model::Owner;
 
 /// The kind of caller.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 //! preceding text in URL-safe base64.
 
 use super::{sign, verifies};
-use crate::state::{Cluster, TaskPlace};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use lote_shared::model::{AccountId, Attempt, AttemptRef, JobKey, TaskKey};
+use lote_core::state::{Cluster, TaskPlace};
+use lote_types::model::{AccountId, Attempt, AttemptRef, JobKey, TaskKey};
 
 /// The environment variable that passes the token to a task.
 pub const VARIABLE: &str = "AZ_BATCH_AUTHENTICATION_TOKEN";

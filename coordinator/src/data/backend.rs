@@ -3,12 +3,12 @@
 
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
-use crate::state::ClusterVersion;
-use crate::state::access::Rights;
-use crate::state::blobs::{BlobAction, Blobs};
-use crate::state::{Action, Reply, keys, version};
 use async_trait::async_trait;
-use lote_shared::model::{AccountId, Producer, Timestamp};
+use lote_core::state::ClusterVersion;
+use lote_core::state::access::Rights;
+use lote_core::state::blobs::{BlobAction, Blobs};
+use lote_core::state::{Action, Reply, keys, version};
+use lote_types::model::{AccountId, Producer, Timestamp};
 
 /// An account and the keys that sign for it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 
 use super::backend::Backend;
 use crate::auth::rights::{Right, SHARE_CONTAINER, Who, may};
-use crate::state::blobs::{Blobs, Container};
-use lote_shared::model::{AccountId, Owner};
+use lote_core::state::blobs::{Blobs, Container};
+use lote_types::model::{AccountId, Owner};
 
 /// Whether a person has a right to a container.
 pub fn allows(container: &Container, right: Right, person: &Owner) -> bool {

@@ -6,7 +6,7 @@
 //! with its copies. The result is therefore stored in a small file next to the chunks, and survives
 //! a restart.
 
-use lote_shared::protocol::condition::Copies;
+use lote_types::protocol::condition::Copies;
 use parking_lot::Mutex;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -6,8 +6,8 @@
 //! depends on it. [`Farewells`] carries that result from [`super::upkeep`] to the task that updates
 //! Raft's membership ([`crate::members::CoordinatorRoster`]).
 
-use crate::state::Cluster;
-use crate::state::blobs::COPIES_DEFAULT;
+use lote_core::state::Cluster;
+use lote_core::state::blobs::COPIES_DEFAULT;
 use lote_shared::network::PeerId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -18,11 +18,11 @@
 //! The plan is bounded, and lives only in the leader's memory. Hosts report their progress again to
 //! a new leader.
 
-use crate::scheduling::locality::Holders;
-use crate::scheduling::near::HOLDERS_MAX;
+use lote_core::scheduling::locality::Holders;
+use lote_core::scheduling::near::HOLDERS_MAX;
 use lote_shared::chunks::ChunkId;
 use lote_shared::network::PeerId;
-use lote_shared::protocol::swarm::Trouble;
+use lote_types::protocol::swarm::Trouble;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of files (distinct contents) in the plan. The least recently requested file is

@@ -2,7 +2,7 @@
 //! Reads the blob records in batches.
 
 use crate::data::backend::Backend;
-use crate::state::blobs::{ManifestCursor, Referred};
+use lote_core::state::blobs::{ManifestCursor, Referred};
 use lote_shared::chunks::{self, ChunkId, ChunkStore, read};
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ pub fn for_each(
 mod tests {
     use super::*;
     use crate::api::blob::test_rig::Rig;
-    use lote_shared::model::AccountId;
+    use lote_types::model::AccountId;
 
     #[actix_rt::test]
     async fn a_lost_list_is_told_by_the_name_of_its_blob() {

@@ -5,10 +5,10 @@ use super::others::Others;
 use super::quota::{Reservation, StorageQuota};
 use super::replicas::{self, Replicas};
 use crate::engine::{Engine, Unavailable};
-use crate::state::Reply;
-use crate::state::blobs::{BlobAction, COPIES_DEFAULT};
+use lote_core::state::Reply;
+use lote_core::state::blobs::{BlobAction, COPIES_DEFAULT};
 use lote_shared::chunks::{ChunkStore, Manifest};
-use lote_shared::model::{AccountId, Producer, Timestamp};
+use lote_types::model::{AccountId, Producer, Timestamp};
 use std::sync::Arc;
 
 /// Why a write was not committed, or may not be acknowledged.

@@ -6,15 +6,16 @@
 
 use super::plan::{DistributionPlan, HOSTS_MAX, Source};
 use crate::clock;
-use crate::scheduling::locality::Holders;
+use lote_core::scheduling::locality::Holders;
 use lote_shared::chunks::arriving::Arriving;
 use lote_shared::chunks::swarm::serve_pulls;
 use lote_shared::chunks::{ChunkId, ChunkStore};
 use lote_shared::network::rate::Rate;
 use lote_shared::network::{ConnectionEvent, Incoming, Network, PeerId, Stream};
 use lote_shared::protocol::data::{self, StreamError};
-use lote_shared::protocol::swarm::{
-    self as wire, ADDRESS_MAX, ADDRESSES_MAX, Request, Response, SOURCES_MAX, Trouble,
+use lote_types::protocol::swarm as wire;
+use lote_types::protocol::swarm::{
+    ADDRESS_MAX, ADDRESSES_MAX, Request, Response, SOURCES_MAX, Trouble,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -5,8 +5,8 @@
 //! coordinators is safe, because a redundant sweep changes nothing.
 
 use crate::data::storage::Storage;
-use crate::state::Outcome;
-use crate::state::blobs::BlobAction;
+use lote_core::state::Outcome;
+use lote_core::state::blobs::BlobAction;
 use std::time::Duration;
 
 /// Pause between checks when there is nothing to do.

@@ -25,7 +25,7 @@ use super::others::{Farewells, Others, Roll};
 use crate::clock;
 use crate::data::storage::Storage;
 use lote_shared::network::{Network, PeerId};
-use lote_shared::protocol::storage::{Pass, Request, Status, Work};
+use lote_types::protocol::storage::{Pass, Request, Status, Work};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,7 +3,7 @@
 
 use super::Engine;
 use crate::clock::monotonic;
-use crate::state::Cluster;
+use lote_core::state::Cluster;
 use std::ops::ControlFlow;
 use std::panic::Location;
 use std::time::Duration;

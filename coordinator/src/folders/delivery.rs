@@ -4,15 +4,15 @@
 use crate::clock;
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
-use crate::state::folders::{CONTAINERS, Outcome, REASON_MAX, StoredResult};
-use crate::state::{Cluster, JobRecord};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use lote_shared::model::{AccountId, HostKey, JobKey};
-use lote_shared::protocol::delivery::Delivery;
-use lote_shared::protocol::folder::{Action, Request, Response};
-use lote_shared::protocol::results::{DeliveryOrder, DeliveryTarget, RESULTS_PROTOCOL};
-use lote_shared::spec::folder::Snapshot;
+use lote_core::state::folders::{CONTAINERS, Outcome, REASON_MAX, StoredResult};
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{AccountId, HostKey, JobKey};
+use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::folder::{Action, Request, Response};
+use lote_types::protocol::results::{DeliveryOrder, DeliveryTarget, RESULTS_PROTOCOL};
+use lote_types::spec::folder::Snapshot;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,11 +3,11 @@
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::state::blobs::BlobAction;
-use crate::state::blobs::owners::SNAPSHOTS;
-use crate::state::folders::{CONTAINERS, StoredResult};
-use crate::state::{Cluster, Condition, JobFilter, NOT_YET};
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::blobs::owners::SNAPSHOTS;
+use lote_core::state::folders::{CONTAINERS, StoredResult};
+use lote_core::state::{Cluster, Condition, JobFilter, NOT_YET};
+use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -136,15 +136,15 @@ async fn sweep(engine: &Engine, account: AccountId, before: Timestamp) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::Action;
-    use crate::state::testing::{
+    use crate::store::MemoryStore;
+    use lote_core::state::Action;
+    use lote_core::state::testing::{
         ACCOUNT, World, admit_worker, capacity, host_joined, job_id, job_spec, pool_spec,
     };
-    use crate::store::MemoryStore;
     use lote_shared::chunks::Manifest;
-    use lote_shared::model::Producer;
-    use lote_shared::spec::JobSpec;
-    use lote_shared::spec::folder::{MOUNTS_LABEL, SentTree, Snapshot};
+    use lote_types::model::Producer;
+    use lote_types::spec::JobSpec;
+    use lote_types::spec::folder::{MOUNTS_LABEL, SentTree, Snapshot};
     use std::sync::Arc;
 
     fn apply(w: &mut World, actions: impl IntoIterator<Item = BlobAction>) {

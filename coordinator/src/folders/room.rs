@@ -4,13 +4,13 @@
 use super::expiry::in_use;
 use crate::clock;
 use crate::engine::Engine;
-use crate::state::blobs::owners::SNAPSHOTS;
-use crate::state::blobs::{BlobAction, Container, Headers};
-use crate::state::folders::{CONTAINERS, StoredResult};
-use crate::state::{Cluster, Condition};
 use futures::{StreamExt, TryStreamExt, stream};
+use lote_core::state::blobs::owners::SNAPSHOTS;
+use lote_core::state::blobs::{BlobAction, Container, Headers};
+use lote_core::state::folders::{CONTAINERS, StoredResult};
+use lote_core::state::{Cluster, Condition};
 use lote_shared::chunks::Manifest;
-use lote_shared::model::{AccountId, Timestamp};
+use lote_types::model::{AccountId, Timestamp};
 use std::collections::BTreeSet;
 
 /// The end of a refusal for the storage limit.

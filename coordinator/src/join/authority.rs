@@ -3,7 +3,7 @@
 //! authority's fingerprint ([`super::pin`]). Their host names are only for clients that check by
 //! name.
 
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,

@@ -5,9 +5,9 @@ use super::message::{Answer, BUILD_HEADER, PATH, Refused, Request};
 use super::pin;
 use super::token::Token;
 use crate::clock;
-use crate::state::version;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_core::state::version;
 use lote_shared::network::Identity;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 
 use crate::engine::Engine;
 use crate::members::{Error, insist};
-use crate::state::machines::FIRST_POOL;
-use crate::state::{Action, Admission, ClusterSettings};
+use lote_core::state::machines::FIRST_POOL;
+use lote_core::state::{Action, Admission, ClusterSettings};
 
 /// Returns the workers started by `lote up` that are not yet recorded as trusted or distrusted;
 /// call this before admitting them. Omits the other workers, so that a restart does not undo

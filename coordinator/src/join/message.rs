@@ -2,9 +2,9 @@
 //! use.
 
 use super::authority::{Authority, hex};
-use crate::state::Admission;
 use libp2p::{Multiaddr, PeerId};
-use lote_shared::model::{MemberRole, Timestamp, TokenId};
+use lote_core::state::Admission;
+use lote_types::model::{MemberRole, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
 /// The URL path of the join request.

@@ -10,18 +10,19 @@ use super::token;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
 use crate::members;
-use crate::state::version::{self, SupportedVersions, Unsupported};
-use crate::state::{
-    Action, Admission, ClusterVersion, MemberRecord, MembershipCode, Outcome, Refusal, RefusalCode,
-    Replacing, TokenClaim, keys,
-};
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use lote_shared::model::MemberRole;
+use lote_core::state::version;
+use lote_core::state::version::{SupportedVersions, Unsupported};
+use lote_core::state::{
+    Action, Admission, ClusterVersion, MemberRecord, MembershipCode, Outcome, Refusal, RefusalCode,
+    Replacing, TokenClaim, keys,
+};
 use lote_shared::network::identity;
+use lote_types::model::MemberRole;
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

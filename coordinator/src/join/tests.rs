@@ -8,11 +8,11 @@ use super::throttle::Throttle;
 use super::token::{Error as TokenError, Token, hash};
 use crate::clock;
 use crate::engine::{Engine, direct};
-use crate::state::{Action, Cluster, ClusterSettings, ClusterVersion, keys};
 use crate::store::MemoryStore;
 use actix_web::{App, HttpServer};
-use lote_shared::model::{MemberRole, Timestamp, TokenId};
+use lote_core::state::{Action, Cluster, ClusterSettings, ClusterVersion, keys};
 use lote_shared::network::Identity;
+use lote_types::model::{MemberRole, Timestamp, TokenId};
 use std::net::TcpListener;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use lote_shared::model::{NodeKey, Timestamp};
-use lote_shared::protocol::files::{Entry, Error, Login, Properties};
+use lote_types::model::{NodeKey, Timestamp};
+use lote_types::protocol::files::{Entry, Error, Login, Properties};
 
 /// An opened file: its properties, and exactly `length` bytes from `start`.
 pub struct Content {
@@ -63,7 +63,7 @@ pub struct Logs {
     pub until: Timestamp,
 }
 
-/// A request for a file list, with the fields of [`lote_shared::protocol::files::Operation::List`].
+/// A request for a file list, with the fields of [`lote_types::protocol::files::Operation::List`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
     /// Directory, relative to the node's root; empty = the root.

@@ -1,7 +1,7 @@
 //! Counts the shells and forwarded connections that each person has open through this coordinator.
 
-use crate::state::people::quotas::Quota;
-use crate::state::{Cluster, Refusal};
+use lote_core::state::people::quotas::Quota;
+use lote_core::state::{Cluster, Refusal};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

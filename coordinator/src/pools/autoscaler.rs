@@ -3,10 +3,10 @@
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::leader::scaling::{LOOK_EVERY_MS, Scaling, counted};
-use crate::state::autoscale::TaskSums;
-use crate::state::keys::CLUSTER;
-use lote_shared::model::PoolKey;
+use lote_core::leader::scaling::{LOOK_EVERY_MS, Scaling, counted};
+use lote_core::state::autoscale::TaskSums;
+use lote_core::state::keys::CLUSTER;
+use lote_types::model::PoolKey;
 use std::time::Duration;
 use tokio::sync::watch;
 

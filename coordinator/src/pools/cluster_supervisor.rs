@@ -14,12 +14,12 @@ use super::inputs::InputLocator;
 use super::pool_group::{Check, DispatcherStatus, GroupParts, PoolGroup, PoolNews, Stop};
 use crate::clock;
 use crate::engine::Engine;
-use crate::state::Event;
 use actix::{
     Actor, ActorFutureExt, Addr, Arbiter, AsyncContext, Context, Handler, Message, Recipient,
     WrapFuture,
 };
-use lote_shared::model::PoolKey;
+use lote_core::state::Event;
+use lote_types::model::PoolKey;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

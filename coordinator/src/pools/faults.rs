@@ -4,7 +4,7 @@
 //! Empty in production: [`Faults::strike`] then costs one relaxed load.
 
 use super::guard::ActorStep;
-use lote_shared::model::PoolKey;
+use lote_types::model::PoolKey;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
-use lote_shared::model::PoolKey;
+use lote_types::model::PoolKey;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Which step of an actor ran.

@@ -11,13 +11,13 @@ use super::messages::MessageBuilder;
 use super::pool_group::NodeLevel;
 use crate::clock;
 use crate::engine::Engine;
-use crate::leader::{Effect, HostSessionStatus, Hosts, Now, Proposal, TICK_MS, WelcomedHost};
-use crate::state::{Cluster, Event, HostState, keys};
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture,
 };
-use lote_shared::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
-use lote_shared::protocol::host::LeaderMessage;
+use lote_core::leader::{Effect, HostSessionStatus, Hosts, Now, Proposal, TICK_MS, WelcomedHost};
+use lote_core::state::{Cluster, Event, HostState, keys};
+use lote_types::model::{AttemptRef, BootId, HostKey, NodeKey, PoolKey};
+use lote_types::protocol::host::LeaderMessage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -14,21 +14,22 @@ use super::wire::Wire;
 use crate::clock;
 use crate::directory::Directory;
 use crate::engine::{Engine, Unavailable};
-use crate::leader::WelcomedHost;
-use crate::leader::handshake::{Handshake, Rejection, Request, Response};
-use crate::leader::reports::{MessageHandling, meaning};
-use crate::leader::returning::Reconciliation;
-use crate::state::{Action, Outcome, Reply};
 use actix::Addr;
 use futures::stream::{FuturesUnordered, StreamExt};
-use lote_shared::model::{AccountId, HostKey};
+use lote_core::leader::WelcomedHost;
+use lote_core::leader::handshake::{Handshake, Rejection, Request, Response};
+use lote_core::leader::reports::{MessageHandling, meaning};
+use lote_core::leader::returning::Reconciliation;
+use lote_core::state::{Action, Outcome, Reply};
 use lote_shared::network::{ReceiveHalf, SendHalf, Stream};
-use lote_shared::protocol::host::{
+use lote_types::model::{AccountId, HostKey};
+use lote_types::protocol::host::{
     Answer, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect, Lease, PROTOCOL,
     Welcome,
 };
-use lote_shared::protocol::session::{
-    self, Accept, Acks, Inbox, Limits, Outbox, Resume, Session, SessionId,
+use lote_types::protocol::session;
+use lote_types::protocol::session::{
+    Accept, Acks, Inbox, Limits, Outbox, Resume, Session, SessionId,
 };
 use rand::Rng;
 use std::future::Future;

@@ -8,7 +8,7 @@ use crate::data::address::{self, Hints};
 use crate::data::container_rights;
 use crate::data::identity_url;
 use crate::engine::Engine;
-use lote_shared::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
+use lote_types::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 
 /// The identity with which a task reads and writes files.
 #[derive(Clone, Copy)]

@@ -1,5 +1,5 @@
 //! Finds the files that tasks read from the cluster's own storage, and the nodes that hold them.
-//! Used by [`crate::scheduling::locality`] and `lote inspect task`.
+//! Used by [`lote_core::scheduling::locality`] and `lote inspect task`.
 //!
 //! Counts only whole files that hosts fetch from one another. Small files are left out, and URL
 //! signatures are not checked for expiry: neither makes much difference.
@@ -8,13 +8,13 @@ use super::messages::MessageBuilder;
 use crate::data::address;
 use crate::data::swarm::Holdings;
 use crate::engine::Engine;
-use crate::scheduling::locality::{Holders, TaskInputs};
-use crate::scheduling::near::{Held, Input, NodesOfHosts};
-use crate::state::Cluster;
-use crate::state::blobs::Item;
+use lote_core::scheduling::locality::{Holders, TaskInputs};
+use lote_core::scheduling::near::{Held, Input, NodesOfHosts};
+use lote_core::state::Cluster;
+use lote_core::state::blobs::Item;
 use lote_shared::chunks::Manifest;
-use lote_shared::model::{AccountId, PoolKey, ResourceFile, ResourceSource, TaskKey};
-use lote_shared::protocol::swarm::LEAST;
+use lote_types::model::{AccountId, PoolKey, ResourceFile, ResourceSource, TaskKey};
+use lote_types::protocol::swarm::LEAST;
 
 /// Maximum number of files considered per task; later files are ignored.
 const FILES_MAX: usize = 256;

@@ -1,10 +1,10 @@
-//! Proposes the commands that are due ([`crate::leader::due`]), then sleeps until the next deadline
+//! Proposes the commands that are due ([`lote_core::leader::due`]), then sleeps until the next deadline
 //! or event.
 
 use crate::clock;
 use crate::engine::Engine;
-use crate::leader::due;
-use crate::state::Action;
+use lote_core::leader::due;
+use lote_core::state::Action;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;

@@ -13,17 +13,17 @@ use crate::auth::rights::Right;
 use crate::auth::token::{self, JobToken};
 use crate::engine::Engine;
 use crate::join::Front;
-use crate::scheduling::{Catalogue, LaunchBatch, cores_of};
-use crate::state::Cluster;
-use lote_shared::model::{
+use lote_core::scheduling::{Catalogue, LaunchBatch, cores_of};
+use lote_core::state::Cluster;
+use lote_types::model::{
     AccountId, AttemptRef, Container, EnvironmentSetting, JobKey, NodeKey, Producer, ResourceFile,
     ResourceSource, UserIdentity,
 };
-use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
-use lote_shared::spec::process::PROCESS_PROTOCOL;
-use lote_shared::spec::{StartTask, TaskSpec};
-use lote_shared::versions::host::is_first_release;
-use lote_shared::versions::process::to_shell_line;
+use lote_types::protocol::host::{LeaderMessage, NodeGrant, Part};
+use lote_types::spec::process::PROCESS_PROTOCOL;
+use lote_types::spec::{StartTask, TaskSpec};
+use lote_types::versions::host::is_first_release;
+use lote_types::versions::process::to_shell_line;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -402,10 +402,10 @@ fn task_spec(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::TaskAdd;
-    use crate::state::testing::{World, task_add};
     use crate::store::{MemoryStore, Store, Write};
-    use lote_shared::protocol::codec;
+    use lote_core::state::command::TaskAdd;
+    use lote_core::state::testing::{World, task_add};
+    use lote_types::protocol::codec;
 
     #[test]
     fn storage_is_known_by_all_its_names() {

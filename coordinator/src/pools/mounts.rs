@@ -1,8 +1,8 @@
 //! A pool's `mountConfiguration`: the file shares that must appear below a node's mounts directory
 //! before the node accepts tasks.
 
-use lote_shared::model::{Others, ResourceFile, ResourceSource};
-use lote_shared::spec::StartTask;
+use lote_types::model::{Others, ResourceFile, ResourceSource};
+use lote_types::spec::StartTask;
 use serde_json::Value;
 
 /// Prepends the pool's mounts to the resource files of its start task, creating a start task if the

@@ -3,10 +3,10 @@
 
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::state::blobs::BlobAction;
-use crate::state::{Action, Cluster, JobRecord};
-use lote_shared::model::file::FILES_PREFIX;
-use lote_shared::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::{Action, Cluster, JobRecord};
+use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::{AccountId, FILES_METADATA, JobId, JobState, MetadataItem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 
 use crate::auth::rights::Right;
 use crate::data::container_rights;
-use crate::state::{ApplicationRecord, Cluster};
-use lote_shared::model::{
+use lote_core::state::{ApplicationRecord, Cluster};
+use lote_types::model::{
     EnvironmentSetting, FAULTS_PROTOCOL, NodeKey, Owner, PackageReference, PackageVersion,
     ResourceFile, ResourceSource, package_directory,
 };

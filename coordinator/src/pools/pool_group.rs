@@ -11,14 +11,14 @@ use super::host_registry::{AttachGroup, Reallocate, Recall};
 use super::inputs::InputLocator;
 use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::leader::{Group, Plan};
-use crate::scheduling::{Decision, gives_up};
-use crate::state::{Outcome, Reply};
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, MessageResult,
     Recipient, SpawnHandle, WrapFuture,
 };
-use lote_shared::model::{AllocationState, NodeKey, TaskKey};
+use lote_core::leader::{Group, Plan};
+use lote_core::scheduling::{Decision, gives_up};
+use lote_core::state::{Outcome, Reply};
+use lote_types::model::{AllocationState, NodeKey, TaskKey};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Resolves a task's user identity before the task is sent to a node (`pools-and-nodes.md` §12):
 //! replaces a user name with the pool's user account of that name.
 
-use crate::state::Cluster;
-use lote_shared::model::{ElevationLevel, NodeKey, Others, USERS_LABEL, UserAccount, UserIdentity};
-use lote_shared::versions::host::is_first_release;
+use lote_core::state::Cluster;
+use lote_types::model::{ElevationLevel, NodeKey, Others, USERS_LABEL, UserAccount, UserIdentity};
+use lote_types::versions::host::is_first_release;
 use serde_json::Value;
 
 /// Returns the identity to send to the node's host; `None` if the host is too old to run tasks as

@@ -2,13 +2,13 @@
 //! that of older releases.
 
 use super::host_session::Error;
-use lote_shared::model::HostCapacity;
 use lote_shared::network::{ReceiveHalf, SendHalf, StreamError};
-use lote_shared::protocol::host::{
+use lote_types::model::HostCapacity;
+use lote_types::protocol::host::{
     Answer, Frame, HostMessage, LeaderMessage, PROTOCOL_LABEL, Welcome,
 };
-use lote_shared::protocol::session::Outbox;
-use lote_shared::versions::host as released;
+use lote_types::protocol::session::Outbox;
+use lote_types::versions::host as released;
 use serde::Serialize;
 
 #[derive(Debug)]

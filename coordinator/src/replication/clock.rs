@@ -2,7 +2,7 @@
 //!
 //! This logic is pure: the driver passes in the readings of the wall clock and the monotonic clock.
 
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;

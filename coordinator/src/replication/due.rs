@@ -3,7 +3,7 @@
 
 use super::waiting::Answer;
 use crate::engine::Unavailable;
-use crate::state::{RefusalCode, Reply};
+use lote_core::state::{RefusalCode, Reply};
 use tokio::time::Instant;
 
 /// A pending linearizable read.

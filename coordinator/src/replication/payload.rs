@@ -13,10 +13,10 @@
 //!
 //! [`Engine::in_term`]: crate::engine::Engine::in_term
 
-use crate::state::{Command, Refusal, RefusalCode, Reply};
 use bytes::{BufMut, Bytes, BytesMut};
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::codec;
+use lote_core::state::{Command, Refusal, RefusalCode, Reply};
+use lote_types::model::Timestamp;
+use lote_types::protocol::codec;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -200,9 +200,9 @@ impl<'de> Deserialize<'de> for Payload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::version::OLDEST;
-    use crate::state::{Action, IdempotencyKey, Outcome};
-    use lote_shared::model::AccountId;
+    use lote_core::state::version::OLDEST;
+    use lote_core::state::{Action, IdempotencyKey, Outcome};
+    use lote_types::model::AccountId;
 
     fn command(name: &str) -> Command {
         let action = Action::AccountAdd { name: name.to_owned(), keys: vec![] };

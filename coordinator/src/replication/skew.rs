@@ -18,10 +18,10 @@ mod tests;
 
 use super::clock::Reading;
 use super::types::MemberId;
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use std::collections::BTreeMap;
 
-pub use lote_shared::model::member::CLOCK_OFF_MS as OFF_MS;
+pub use lote_types::model::member::CLOCK_OFF_MS as OFF_MS;
 
 /// A wrong clock counts as right again within this distance of the median.
 const BACK_MS: u64 = 4_000;

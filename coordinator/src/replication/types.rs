@@ -6,9 +6,9 @@
 use super::apply::snapshot::SnapshotFile;
 use super::folder::log::{self, EntryId};
 use super::payload::Payload;
-use crate::state::{Reply, command};
 use bytes::{BufMut, BytesMut};
-use lote_shared::protocol::codec;
+use lote_core::state::{Reply, command};
+use lote_types::protocol::codec;
 use openraft::impls::OneshotResponder;
 use openraft::{EntryPayload, LogId, Membership, RaftTypeConfig, StoredMembership};
 use serde::{Deserialize, Serialize};
@@ -178,7 +178,7 @@ pub fn stored_membership(
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use lote_shared::model::Timestamp;
+    use lote_types::model::Timestamp;
 
     #[test]
     fn entries_of_every_kind_pass_through_the_log() {

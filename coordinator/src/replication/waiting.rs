@@ -8,7 +8,7 @@ use super::peers::forward::EngineAnswer;
 use super::peers::wire::WireBytes;
 use super::types::{COMMAND_BYTES_MAX, COMMANDS_MAX};
 use crate::engine::{Proposal, Unavailable};
-use crate::state::{Action, Reply, command};
+use lote_core::state::{Action, Reply, command};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

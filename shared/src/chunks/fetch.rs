@@ -10,9 +10,9 @@ use super::seal::{self, Seal};
 use super::store::Group;
 use super::tree::{CHUNK, ChunkId, UNIT};
 use super::{ChunkStore, Piece, read};
-use crate::model::Producer;
-use crate::protocol::codec;
 use crate::protocol::data::{self, BlobHeaders, Request, Response, StreamError};
+use lote_types::model::Producer;
+use lote_types::protocol::codec;
 use std::collections::VecDeque;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 

@@ -10,9 +10,9 @@ use super::index::{Entry, Index, join};
 use super::ledger::{DeliveredVersion, DeliveryRecord, Ledger};
 use super::plan::{DeliveryPlan, PlannedChange, is_guarded, plan};
 use super::rule::{Found, ModeChange, Verdict};
-use crate::model::Timestamp;
-use crate::protocol::delivery::{Delivery, Remark};
-use crate::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::model::Timestamp;
+use lote_types::protocol::delivery::{Delivery, Remark};
+use lote_types::protocol::results::{ResultKind, ResultOrigin};
 use std::collections::BTreeMap;
 use std::io;
 

@@ -1,8 +1,8 @@
 //! The list of a tree's entries. An index that [`Index::decode`] accepts names nothing outside its
 //! folder.
 
-use crate::protocol::codec;
-use crate::protocol::results::ResultKind;
+use lote_types::protocol::codec;
+use lote_types::protocol::results::ResultKind;
 use rustix::fs::{Mode, Timespec, Timestamps, fchmod, futimens};
 use rustix::io::Errno;
 use serde::de::{SeqAccess, Visitor};

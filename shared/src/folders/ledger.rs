@@ -3,9 +3,9 @@
 
 use super::index::{Content, join};
 use super::rule::Present;
-use crate::model::Timestamp;
-use crate::protocol::delivery::Remark;
-use crate::protocol::results::ResultAuthor;
+use lote_types::model::Timestamp;
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::ResultAuthor;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,8 +5,8 @@ use super::deliver::{Arrival, Destination, Extension, Item, deliver};
 use super::index::{Content, Entry, Index, join, split};
 use super::ledger::{DeliveredVersion, DeliveryRecord, Ledger};
 use super::rule::{Access, Found, ModeChange, Present};
-use crate::model::Timestamp;
-use crate::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::model::Timestamp;
+use lote_types::protocol::results::{ResultKind, ResultOrigin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 

@@ -6,8 +6,8 @@ use super::index::{Content, Entry, parents, split};
 use super::ledger::{DeliveredVersion, DeliveryRecord, Ledger};
 use super::rule::{Case, Found, ModeChange, Verdict};
 use super::{PRIVATE, is_conflicts_folder};
-use crate::protocol::delivery::Remark;
-use crate::protocol::results::ResultKind;
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::ResultKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 

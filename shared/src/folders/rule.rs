@@ -12,8 +12,8 @@
 
 use super::index::{Content, Entry};
 use super::ledger::DeliveryRecord;
-use crate::protocol::delivery::Remark;
-use crate::protocol::results::{ResultKind, ResultOrigin};
+use lote_types::protocol::delivery::Remark;
+use lote_types::protocol::results::{ResultKind, ResultOrigin};
 
 /// The state of a path in the user's folder.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,9 +14,10 @@
 
 use super::protocol::Protocol;
 use super::wire::Wire;
-use crate::protocol::codec::{self, FRAME_PREFIX_BYTES};
 use bytes::{Buf as _, BytesMut};
 use libp2p::PeerId;
+use lote_types::protocol::codec;
+use lote_types::protocol::codec::FRAME_PREFIX_BYTES;
 use serde::{Serialize, de::DeserializeOwned};
 use std::future::{Future as _, poll_fn};
 use std::io;

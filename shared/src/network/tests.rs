@@ -407,7 +407,7 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
         let (_, receive) = theirs.split();
         assert!(receive.allocated() <= 128 * 1024, "{} bytes allocated", receive.allocated());
         match error {
-            StreamError::Frame(crate::protocol::codec::Error::TooLarge { size, .. }) => {
+            StreamError::Frame(lote_types::protocol::codec::Error::TooLarge { size, .. }) => {
                 assert!(is_refused);
                 assert_eq!(size, u64::from(claimed));
             }
@@ -420,7 +420,7 @@ async fn an_oversized_length_is_refused_before_anything_is_allocated() {
     let (_, mut theirs) = within("accept", incoming.next()).await.unwrap();
     let error = mine.send(&vec![0_u8; limit as usize]).await.unwrap_err();
     assert!(
-        matches!(error, StreamError::Frame(crate::protocol::codec::Error::TooLarge { .. })),
+        matches!(error, StreamError::Frame(lote_types::protocol::codec::Error::TooLarge { .. })),
         "{error}"
     );
     mine.send(&7_u8).await.unwrap();
@@ -478,7 +478,7 @@ async fn receive_may_be_dropped_in_the_middle_of_a_frame() {
     let message = Message::new(3, 5_000);
     let mut frame = Vec::new();
     let limit = Protocol::Data.frame_bytes_max();
-    crate::protocol::codec::encode_frame(
+    lote_types::protocol::codec::encode_frame(
         &mut frame,
         Protocol::Data.frame_version(),
         &message,

@@ -2,7 +2,7 @@
 
 pub use lote_types::protocol::data::*;
 
-use super::codec;
+use lote_types::protocol::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;

@@ -15,10 +15,11 @@ use super::raft::{Entry, LogPosition};
 use crate::numbered::of_number;
 use crate::sabotage::{Sabotage, misread};
 use crate::scenario::Scenario;
-use lote_coordinator::state::keys::{self, RowKey};
-use lote_coordinator::state::{Batch, Cluster, Event, Reply, Stamp};
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::codec;
+use lote_core::state::keys;
+use lote_core::state::keys::RowKey;
+use lote_core::state::{Batch, Cluster, Event, Reply, Stamp};
+use lote_types::model::Timestamp;
+use lote_types::protocol::codec;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 
 use super::book::Rows;
 use crate::simulation::World;
-use lote_coordinator::state::keys::RowKey;
-use lote_coordinator::state::{Batch, Cluster, LoadError};
+use lote_core::state::keys::RowKey;
+use lote_core::state::{Batch, Cluster, LoadError};
 
 #[derive(Debug, Default)]
 pub struct Disk {
@@ -77,5 +77,5 @@ impl Disk {
 }
 
 fn is_hot(key: &[u8]) -> bool {
-    lote_coordinator::state::keys::split(key).is_some_and(|(_, table, _)| table.is_hot())
+    lote_core::state::keys::split(key).is_some_and(|(_, table, _)| table.is_hot())
 }

@@ -7,7 +7,8 @@ use crate::sabotage::Sabotage;
 use crate::simulation::{Packet, World};
 use crate::world::{SessionId, Side, peer};
 use lote_coordinator::data::plan::Source;
-use lote_shared::protocol::swarm::{self as wire, Request, Response};
+use lote_types::protocol::swarm as wire;
+use lote_types::protocol::swarm::{Request, Response};
 
 impl Coordinator {
     pub(super) fn on_swarm(&mut self, world: &mut World, id: SessionId, request: Request) {

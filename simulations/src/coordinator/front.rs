@@ -12,8 +12,8 @@ use super::{Coordinator, PeerMessage, Timer};
 use crate::client;
 use crate::sabotage::Sabotage;
 use crate::simulation::{Event, World};
-use lote_coordinator::state::{Action, Command, IdempotencyKey, Reply};
-use lote_shared::model::AccountId;
+use lote_core::state::{Action, Command, IdempotencyKey, Reply};
+use lote_types::model::AccountId;
 use std::collections::BTreeMap;
 
 /// Delay before an unanswered change is sent to the leader again.

@@ -3,7 +3,7 @@
 //! leadership. The tree's proposals enter the log in that term or not at all.
 //!
 //! This module replaces the actors of `lote_coordinator::pools`. The same cores
-//! ([`lote_coordinator::leader`]) make the decisions; this module carries out their effects, with
+//! ([`lote_core::leader`]) make the decisions; this module carries out their effects, with
 //! the delays that mailboxes, threads and the disk would cause. [`super::sessions`] handles the
 //! connections.
 
@@ -16,17 +16,17 @@ use crate::simulation::World;
 use crate::work::job_named;
 use crate::world::{SessionId, peer};
 use lote_coordinator::data::plan::DistributionPlan;
-use lote_coordinator::leader::scaling::{LOOK_EVERY_MS, Scaling, counted};
-use lote_coordinator::leader::{Effect, Group, Hosts, Now, Plan, Proposal, TICK_MS, due};
-use lote_coordinator::scheduling::Decision;
-use lote_coordinator::scheduling::near::Input;
-use lote_coordinator::state::autoscale::TaskSums;
-use lote_coordinator::state::command::NodeChange;
-use lote_coordinator::state::{
+use lote_core::leader::scaling::{LOOK_EVERY_MS, Scaling, counted};
+use lote_core::leader::{Effect, Group, Hosts, Now, Plan, Proposal, TICK_MS, due};
+use lote_core::scheduling::Decision;
+use lote_core::scheduling::near::Input;
+use lote_core::state::autoscale::TaskSums;
+use lote_core::state::command::NodeChange;
+use lote_core::state::{
     Action, Cluster, Command, Event as News, IdempotencyKey, Outcome, Reply, keys,
 };
-use lote_shared::model::{AccountId, AttemptRef, DeallocationOption, NodeKey, PoolKey, TaskKey};
-use lote_shared::protocol::host::LeaderMessage;
+use lote_types::model::{AccountId, AttemptRef, DeallocationOption, NodeKey, PoolKey, TaskKey};
+use lote_types::protocol::host::LeaderMessage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

@@ -3,11 +3,11 @@
 
 use crate::sabotage::Sabotage;
 use crate::simulation::World;
-use lote_coordinator::scheduling::{Catalogue, GangMember, LaunchBatch};
-use lote_coordinator::state::{Cluster, read_task_spec};
-use lote_shared::model::{AttemptRef, NodeKey};
-use lote_shared::protocol::codec;
-use lote_shared::protocol::host::{LeaderMessage, NodeGrant, Part};
+use lote_core::scheduling::{Catalogue, GangMember, LaunchBatch};
+use lote_core::state::{Cluster, read_task_spec};
+use lote_types::model::{AttemptRef, NodeKey};
+use lote_types::protocol::codec;
+use lote_types::protocol::host::{LeaderMessage, NodeGrant, Part};
 
 /// Builds the message that assigns attempts to a node, skipping attempts that are no longer valid.
 /// `row` reads a stored row by key.

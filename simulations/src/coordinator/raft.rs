@@ -13,8 +13,8 @@
 //! until it holds an entry that the leader committed without its help. By then a majority of the
 //! other members holds everything that it may have forgotten.
 
-use lote_coordinator::state::Command;
-use lote_shared::model::Timestamp;
+use lote_core::state::Command;
+use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

@@ -7,16 +7,17 @@ use super::{Coordinator, parcel};
 use crate::sabotage::Sabotage;
 use crate::simulation::{Packet, World};
 use crate::world::{SessionId, Side, peer};
-use lote_coordinator::leader::handshake::{Handshake, Request, Response};
-use lote_coordinator::leader::reports::{MessageHandling, meaning};
-use lote_coordinator::leader::returning::Reconciliation;
-use lote_coordinator::leader::{Effect, WelcomedHost};
-use lote_coordinator::state::{Action, Admission, Cluster, Replacing, Reply, keys};
-use lote_shared::model::{BootId, HostKey, MemberRole, NodeKey};
-use lote_shared::protocol::host::{
+use lote_core::leader::handshake::{Handshake, Request, Response};
+use lote_core::leader::reports::{MessageHandling, meaning};
+use lote_core::leader::returning::Reconciliation;
+use lote_core::leader::{Effect, WelcomedHost};
+use lote_core::state::{Action, Admission, Cluster, Replacing, Reply, keys};
+use lote_types::model::{BootId, HostKey, MemberRole, NodeKey};
+use lote_types::protocol::host::{
     AttemptReport, Frame, Hello, HostMessage, LeaderMessage, Lease, PROTOCOL, Welcome,
 };
-use lote_shared::protocol::session::{self, Accept, Acks, Limits, Resume, Session};
+use lote_types::protocol::session;
+use lote_types::protocol::session::{Accept, Acks, Limits, Resume, Session};
 
 /// The longest usual delay between the decision to end a session and its end.
 const END_MS: u64 = 10;

@@ -6,8 +6,8 @@
 
 use super::process::Lifetime;
 use litemap::LiteMap;
-use lote_shared::model::AttemptRef;
-use lote_worker::keeper::wire::Cause;
+use lote_keeper::wire::Cause;
+use lote_types::model::AttemptRef;
 use smallvec::{SmallVec, smallvec};
 
 /// The grace period for processes at the lease deadline, as in the real keeper.
@@ -233,7 +233,7 @@ impl<C: Clone> Keeper<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::{Attempt, TaskKey};
+    use lote_types::model::{Attempt, TaskKey};
 
     fn attempt(task: u64) -> AttemptRef {
         AttemptRef { task: TaskKey(task), attempt: Attempt(1) }

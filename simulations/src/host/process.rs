@@ -3,7 +3,7 @@
 
 use crate::scenario::JobScenario;
 use crate::world::Random;
-use lote_shared::model::AttemptRef;
+use lote_types::model::AttemptRef;
 
 /// One process in sixteen ignores SIGTERM and has to be killed.
 const STUBBORN_PER_MILLION: u32 = 62_500;
@@ -54,7 +54,7 @@ impl Lifetime {
 mod tests {
     use super::*;
     use crate::Scenario;
-    use lote_shared::model::{Attempt, TaskKey};
+    use lote_types::model::{Attempt, TaskKey};
 
     #[test]
     fn fates_are_fixed_and_as_frequent_as_asked() {

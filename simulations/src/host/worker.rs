@@ -16,14 +16,14 @@ use crate::sabotage::Sabotage;
 use crate::simulation::{Event, Packet};
 use crate::world::{SessionId, Side};
 use litemap::LiteMap;
-use lote_shared::model::{AttemptOutcome, AttemptRef, BootId, NodeKey, Timestamp};
-use lote_shared::protocol::host::{
+use lote_keeper::wire::{LEASE_OVER, SpawnError};
+use lote_types::model::{AttemptOutcome, AttemptRef, BootId, NodeKey, Timestamp};
+use lote_types::protocol::host::{
     Frame, Hello, HostMessage, LeaderMessage, Lease, Part, TaskLaunch, Welcome,
 };
-use lote_shared::protocol::session::{Accept, Acks, LeaseClock, Limits, Resume, Session};
+use lote_types::protocol::session::{Accept, Acks, LeaseClock, Limits, Resume, Session};
 use lote_worker::attempt::idle::IdleWatch;
 use lote_worker::attempt::machine::{self, AttemptMachine, Input, Plan, ProcessEnd};
-use lote_worker::keeper::wire::{LEASE_OVER, SpawnError};
 use lote_worker::node::machine::{Effect, NodeMachine, Now, Work};
 use lote_worker::search::Search;
 use smallvec::SmallVec;
@@ -407,7 +407,7 @@ impl Worker {
     fn granted(
         &mut self,
         bench: &mut WorkerEnvironment,
-        grant: lote_shared::protocol::host::NodeGrant,
+        grant: lote_types::protocol::host::NodeGrant,
     ) {
         let node = grant.node;
         let now = self.now(bench);

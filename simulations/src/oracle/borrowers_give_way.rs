@@ -4,11 +4,11 @@
 //! A job is kept waiting if it would fit on a machine without these tasks, and the machine is not
 //! reserved for another job. The time starts again when a host is away or reconnects.
 
-use lote_coordinator::scheduling::Forecast;
-use lote_coordinator::state::planning::{PlannedNode, WaitingTask};
-use lote_coordinator::state::preemption::PREEMPTED_AFTER_MS;
-use lote_coordinator::state::{Cluster, HostState};
-use lote_shared::model::{AttemptRef, JobKey, Timestamp};
+use lote_core::scheduling::Forecast;
+use lote_core::state::planning::{PlannedNode, WaitingTask};
+use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::{Cluster, HostState};
+use lote_types::model::{AttemptRef, JobKey, Timestamp};
 use std::collections::BTreeMap;
 
 /// The grace time, and the time in which the leader notices a silent host.

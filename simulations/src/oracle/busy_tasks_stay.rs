@@ -4,8 +4,8 @@
 //! Not a violation: a process that becomes busy in the seconds between its worker's last look and
 //! the end.
 
-use lote_coordinator::state::TaskRecord;
-use lote_shared::model::{AttemptRef, FailureInfo, Timestamp};
+use lote_core::state::TaskRecord;
+use lote_types::model::{AttemptRef, FailureInfo, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::Range;
 

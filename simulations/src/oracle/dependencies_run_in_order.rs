@@ -3,8 +3,8 @@
 //! The state's invariant of the same name trusts the recorded dependencies. This check uses the
 //! client's requests and the processes that really ran.
 
-use lote_coordinator::state::TaskRecord;
-use lote_shared::model::{DependsOn, TaskKey};
+use lote_core::state::TaskRecord;
+use lote_types::model::{DependsOn, TaskKey};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 //! returned on every node, and that processes of two attempts never run at the same time
 //! (`task-execution.md` §13). The parts of a divided task must add up to its cores.
 
-use lote_shared::model::{AttemptRef, TaskKey};
+use lote_types::model::{AttemptRef, TaskKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]

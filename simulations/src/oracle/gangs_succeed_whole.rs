@@ -4,8 +4,8 @@
 //! Not a violation: a multi-instance task of Azure's interface, whose primary node alone decides
 //! the result.
 
-use lote_coordinator::state::{TaskPlace, TaskRecord};
-use lote_shared::model::{AttemptRef, TaskResult};
+use lote_core::state::{TaskPlace, TaskRecord};
+use lote_types::model::{AttemptRef, TaskResult};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]

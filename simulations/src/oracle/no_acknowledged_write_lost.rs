@@ -1,8 +1,8 @@
 //! Checks that acknowledged writes persist: a task acknowledged to a client exists, and an attempt
 //! whose end was acknowledged to a host is not live in the state.
 
-use lote_coordinator::state::{Cluster, TaskPlace};
-use lote_shared::model::{AttemptRef, TaskId};
+use lote_core::state::{Cluster, TaskPlace};
+use lote_types::model::{AttemptRef, TaskId};
 
 #[derive(Debug, Default)]
 pub struct Acknowledged {

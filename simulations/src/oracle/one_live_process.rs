@@ -6,7 +6,7 @@
 //! `restarts_are_allowed`.
 
 use crate::numbered::of_number;
-use lote_shared::model::{Attempt, AttemptRef, TaskKey};
+use lote_types::model::{Attempt, AttemptRef, TaskKey};
 use smallvec::SmallVec;
 
 #[derive(Debug)]

@@ -5,8 +5,8 @@
 //! The deadline is reset when a job of higher priority waits, or a host is away or reconnects (all
 //! hosts do after a change of leader).
 
-use lote_coordinator::state::{Cluster, HostState, JobRecord};
-use lote_shared::model::{JobKey, Resources, Timestamp};
+use lote_core::state::{Cluster, HostState, JobRecord};
+use lote_types::model::{JobKey, Resources, Timestamp};
 
 /// Allowed delay: a minute plus the grace time of simulated tasks, which is below 30 s.
 const SLACK_MS: u64 = 90_000;

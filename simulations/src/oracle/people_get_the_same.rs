@@ -1,7 +1,7 @@
 //! Checks fair share: users with equal demand get equal shares, and no slot stays empty while a
 //! waiting task could use it.
 
-use lote_coordinator::state::Cluster;
+use lote_core::state::Cluster;
 use std::collections::BTreeMap;
 
 /// Maximum difference between users' shares, in per cent.

@@ -4,7 +4,7 @@
 //!
 //! A lagging replica is not a violation: only applied entries are compared.
 
-use lote_coordinator::state::Cluster;
+use lote_core::state::Cluster;
 use std::collections::BTreeMap;
 
 /// Number of entries whose results are kept for comparison.

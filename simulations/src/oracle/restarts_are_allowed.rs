@@ -4,7 +4,7 @@
 //! A task that outlives the lease may restart after its process has failed, its machine has lost
 //! power, or its machine has had no lease renewal for about the pool's waiting time.
 
-use lote_shared::model::{AttemptRef, FaultRules, TaskKey};
+use lote_types::model::{AttemptRef, FaultRules, TaskKey};
 use std::collections::BTreeMap;
 
 /// The latest process of a task.

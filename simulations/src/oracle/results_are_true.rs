@@ -2,8 +2,8 @@
 //! latest attempt.
 
 use crate::numbered::of_number;
-use lote_coordinator::state::{TaskPlace, TaskRecord};
-use lote_shared::model::{Attempt, AttemptRef, TaskKey, TaskResult};
+use lote_core::state::{TaskPlace, TaskRecord};
+use lote_types::model::{Attempt, AttemptRef, TaskKey, TaskResult};
 use smallvec::SmallVec;
 
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! Checks that, once the cluster is quiet, each pool has its target number of nodes or a resize
 //! error (`pools-and-nodes.md`, resizing).
 
-use lote_coordinator::state::Cluster;
+use lote_core::state::Cluster;
 
 pub fn check(cluster: &Cluster) -> Result<(), String> {
     for pool in cluster.all_pools() {

@@ -7,7 +7,7 @@ use crate::sabotage::bugs;
 use lote_coordinator::replication::log::disk::{Disk, File};
 use lote_coordinator::replication::log::simulated::SimulatedDisk;
 use lote_coordinator::replication::{LogStore, MemberId};
-use lote_coordinator::state::{Command, IdempotencyKey};
+use lote_core::state::{Command, IdempotencyKey};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AsyncRuntime, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
 use std::fmt::Debug;

@@ -10,12 +10,12 @@ use super::member::{Running, Site};
 use crate::world::{Source, Stream};
 use lote_coordinator::engine::Unavailable;
 use lote_coordinator::replication::MemberId;
-use lote_coordinator::state::version::NEWEST;
-use lote_coordinator::state::{
+use lote_core::state::version::NEWEST;
+use lote_core::state::{
     Action, Command, Condition, IdempotencyKey, Outcome, RefusalCode, Reply, keys,
 };
-use lote_shared::model::{AccountId, JobId, PoolId, Span};
-use lote_shared::spec::{JobPatch, JobSpec, PoolSpec};
+use lote_types::model::{AccountId, JobId, PoolId, Span};
+use lote_types::spec::{JobPatch, JobSpec, PoolSpec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,13 +14,11 @@ use lote_coordinator::replication::{
     self, Applied, Config, EngineMachine, LogStore, Machine, Member, MemberId, Reading, Replica,
     Start, StateMachine, Time, opening,
 };
-use lote_coordinator::state::{
-    Action, Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp,
-};
 use lote_coordinator::store::{self, MemoryStore, Store, SwitchStore, Write};
-use lote_shared::model::Timestamp;
+use lote_core::state::{Action, Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp};
 use lote_shared::network::Role;
 use lote_shared::network::memory::Fabric;
+use lote_types::model::Timestamp;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -2,14 +2,14 @@
 
 use crate::seen::Seen;
 use lote_coordinator::clock::monotonic;
-use lote_shared::model::{
+use lote_shared::network::{Config, Identity, Network};
+use lote_types::model::{
     AttemptOutcome, AttemptRef, BootId, HostCapacity, Machine, NodeKey, Resources, Usage,
 };
-use lote_shared::network::{Config, Identity, Network};
-use lote_shared::protocol::host::{
+use lote_types::protocol::host::{
     Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
-use lote_shared::protocol::session::LeaseClock;
+use lote_types::protocol::session::LeaseClock;
 use lote_worker::attempt::own::Home;
 use lote_worker::clock::Clock;
 use lote_worker::coordinators::Coordinators;
@@ -74,7 +74,7 @@ impl Host {
                 disk_mib: DISK_MIB,
                 labels,
             },
-            software: lote_shared::software::name().to_owned(),
+            software: lote_types::software::name().to_owned(),
             address: "127.0.0.1".to_owned(),
             nodes: Vec::new(),
             attempts: Vec::new(),

@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use lote_jobs::submit::slurm::{directives, foreign_directive};
-use lote_shared::typed::duration::slurm_seconds;
+use lote_types::typed::duration::slurm_seconds;
 
 fuzz_target!(|text: &str| {
     let found = directives(&format!("\n{text}"));

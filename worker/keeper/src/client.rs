@@ -22,12 +22,6 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-#[doc(hidden)]
-pub use {
-    super::versions::KeeperFeatures as Knows, KeeperConfig as Config,
-    KeeperConnection as Connection, KeeperLink as Link,
-};
-
 /// The time limit for a new keeper to open its socket, and for any keeper to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// How many times to try starting the keeper in a systemd scope. The first tries may fail while the

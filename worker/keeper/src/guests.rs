@@ -27,9 +27,6 @@ pub struct GuestTemplate {
     handles: ProcessHandles,
 }
 
-#[doc(hidden)]
-pub use GuestTemplate as Template;
-
 impl GuestTemplate {
     /// `None` if the attempt allows no guests.
     pub fn of(main: &Arc<ProcessSpec>, handles: &ProcessHandles) -> Option<GuestTemplate> {

@@ -82,12 +82,6 @@ use std::time::Duration;
 use table::Table;
 use wire::Exit;
 
-#[doc(hidden)]
-pub mod start {
-    pub use crate::process::{LEVEL, UserSetup as Setup};
-    pub use crate::versions::forms::{Confinement, StartOptions as Options};
-}
-
 /// Writes a line to `keeper.log`. Avoids `eprintln!`, which panics on a full disk: a keeper that
 /// lost a thread to such a panic would hold ended attempts for ever.
 fn say(line: &str) {

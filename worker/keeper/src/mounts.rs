@@ -25,9 +25,6 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-#[doc(hidden)]
-pub use {MountStep as Step, NamespacePlan as Plan};
-
 /// The timeout for mounting, because a path may be on an unreachable file server.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
 /// A thread that hangs cannot be ended, so their number is limited.

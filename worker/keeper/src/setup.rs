@@ -18,9 +18,6 @@ use std::path::Path;
 use std::ptr;
 use std::sync::LazyLock;
 
-#[doc(hidden)]
-pub use PreparedSetup as Steps;
-
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;
 /// The exit code that shells use for a program that does not exist.

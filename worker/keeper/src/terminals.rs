@@ -19,9 +19,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use PseudoTerminal as Ends;
-
 /// Name of the socket in the keeper's directory.
 pub const SOCKET: &str = "terminals.sock";
 /// The timeout for the request on a new connection.

@@ -16,10 +16,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::{self, Read, Write};
 
 pub use super::users::Credentials;
-#[doc(hidden)]
-pub use super::versions::forms::{
-    BaseSpawn as Spawn, SpawnLimits as Terms, SpawnTerminal as Terminal, UserAndCleanUp as More,
-};
 
 /// The version of all frames but those with a [`Request`].
 pub const VERSION: u8 = 1;

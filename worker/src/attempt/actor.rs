@@ -24,7 +24,6 @@ use super::upload::{Reader, UploadContext};
 pub use super::versions::SavedAttempt;
 use super::{directories, traces, upload};
 use crate::context::{HostContext, NodeContext, guarded};
-use crate::keeper::wire::{Credentials, Request};
 use crate::layout::{TaskLayout, inside};
 use crate::machine::Seat;
 use crate::node::machine::{Now, Work};
@@ -36,13 +35,14 @@ use actix::{
     WrapFuture,
 };
 use futures::FutureExt;
-use lote_shared::model::{
+use lote_keeper::wire::{Credentials, Request};
+use lote_types::model::{
     Assignment, AttemptOutcome, AttemptRef, Container, FailureInfo, Others, OutputFile, OutputTo,
     Producer, ResourceFile, ResourceSource, UserIdentity, WarnBefore, signal_number,
 };
-use lote_shared::protocol::host::{KillReason, Part};
-use lote_shared::spec::StartTask;
-use lote_shared::spec::process::{FileSums, Process};
+use lote_types::protocol::host::{KillReason, Part};
+use lote_types::spec::StartTask;
+use lote_types::spec::process::{FileSums, Process};
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ impl AttemptSubject {
         self.assignment().is_some_and(|assignment| assignment.is_of_slurm)
     }
 
-    fn job_owner(&self) -> Option<&lote_shared::model::Owner> {
+    fn job_owner(&self) -> Option<&lote_types::model::Owner> {
         self.assignment()?.owner.as_ref()
     }
 
@@ -163,7 +163,7 @@ pub struct AttemptActor {
     transfer: Option<SpawnHandle>,
     tick: Option<SpawnHandle>,
     /// The mounts for the attempt's folder snapshot; set once the snapshot is unpacked.
-    mounts: Option<Box<crate::keeper::mounts::NamespacePlan>>,
+    mounts: Option<Box<lote_keeper::mounts::NamespacePlan>>,
     /// The result of comparing the sent files with their hashes, once that is done.
     sent_files_verdict: Option<Result<(), String>>,
     /// The background future that sends new output lines to the submitter's folder.

@@ -7,7 +7,7 @@
 //! it, and a restarted worker finds the attempt and its marker file again.
 
 use crate::layout::{NodeLayout, TaskLayout};
-use lote_shared::model::AttemptRef;
+use lote_types::model::AttemptRef;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 

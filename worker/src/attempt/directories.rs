@@ -3,9 +3,9 @@
 
 use super::fetch::local_failure;
 use crate::layout::TaskLayout;
-use crate::removal;
 use crate::users::rights::{self, Owner};
-use lote_shared::model::FailureInfo;
+use lote_keeper::removal;
+use lote_types::model::FailureInfo;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;

@@ -6,8 +6,8 @@
 //! through.
 
 use crate::layout::{NodeLayout, TaskLayout};
-use lote_shared::model::EnvironmentSetting;
-use lote_shared::protocol::host::NodeGrant;
+use lote_types::model::EnvironmentSetting;
+use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -135,7 +135,7 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
 mod tests {
     use super::*;
     use expect_test::{Expect, expect};
-    use lote_shared::model::{AccountId, NodeKey};
+    use lote_types::model::{AccountId, NodeKey};
 
     fn grant() -> NodeGrant {
         NodeGrant {

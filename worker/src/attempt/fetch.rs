@@ -8,7 +8,7 @@ use super::transfer::{Error, FileToFetch, Retries, Source, retrying, shown};
 use super::{mounts, packages};
 use crate::layout::inside;
 use futures::{StreamExt, stream};
-use lote_shared::model::{FailureInfo, ResourceFile, ResourceSource};
+use lote_types::model::{FailureInfo, ResourceFile, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};

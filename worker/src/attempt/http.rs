@@ -11,7 +11,7 @@ use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_shared::blob_list;
-use lote_shared::model::Producer;
+use lote_types::model::Producer;
 use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Client, Method, Response, StatusCode, Url, redirect};

@@ -2,8 +2,8 @@
 //! counts as busy.
 
 use crate::node::machine::Now;
-use lote_shared::model::IdleSpan;
-use lote_shared::protocol::host::TaskLaunch;
+use lote_types::model::IdleSpan;
+use lote_types::protocol::host::TaskLaunch;
 
 /// A task that uses more of a core is preparing data, not idling.
 const BUSY_PERCENT: u64 = 50;
@@ -76,7 +76,7 @@ impl IdleWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::Timestamp;
+    use lote_types::model::Timestamp;
 
     const QUIET: Activity = Activity { unused_ms: u64::MAX, cpu_percent: 50, cpu_ms: 0 };
 

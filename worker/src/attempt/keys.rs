@@ -1,6 +1,6 @@
 //! The keys that identify attempts to the keeper.
 
-use lote_shared::model::{AttemptRef, NodeKey};
+use lote_types::model::{AttemptRef, NodeKey};
 
 /// Identifies an attempt within a node: a task's attempt or a run of the start task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,8 +26,8 @@ pub fn parse_key(key: &str) -> Option<(NodeKey, AttemptName)> {
     let name = match task {
         "start" => AttemptName::Start(number),
         task => AttemptName::Task(AttemptRef {
-            task: lote_shared::model::TaskKey(task.parse().ok()?),
-            attempt: lote_shared::model::Attempt(number),
+            task: lote_types::model::TaskKey(task.parse().ok()?),
+            attempt: lote_types::model::Attempt(number),
         }),
     };
     Some((NodeKey(node.parse().ok()?), name))
@@ -36,14 +36,14 @@ pub fn parse_key(key: &str) -> Option<(NodeKey, AttemptName)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::{Attempt, TaskKey};
+    use lote_types::model::{Attempt, TaskKey};
 
     #[test]
     fn keys_are_read_back() {
         let attempt = AttemptRef { task: TaskKey(u64::MAX), attempt: Attempt(u32::MAX) };
         for name in [AttemptName::Task(attempt), AttemptName::Start(3)] {
             let text = key(NodeKey(7), name);
-            assert!(text.len() < crate::keeper::wire::KEY_LENGTH_MAX);
+            assert!(text.len() < lote_keeper::wire::KEY_LENGTH_MAX);
             assert_eq!(parse_key(&text), Some((NodeKey(7), name)));
         }
         for bad in ["", "7", "7/", "7/x#1", "x/1#1", "7/1#", "7/1", "7/start#"] {

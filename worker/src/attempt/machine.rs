@@ -14,9 +14,9 @@
 //! here survives a crash of the worker; the keeper holds the process and the attempt's saved data,
 //! and [`AttemptMachine::adopt`] starts again from these.
 
-use crate::keeper::wire::{Cause, LEASE_OVER, SpawnError};
-use lote_shared::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
-use lote_shared::protocol::host::KillReason;
+use lote_keeper::wire::{Cause, LEASE_OVER, SpawnError};
+use lote_types::model::{AttemptOutcome, FailureInfo, RestartCause, UploadCondition};
+use lote_types::protocol::host::KillReason;
 use smallvec::{SmallVec, smallvec};
 
 /// The exit code that shells report after SIGKILL.

@@ -5,7 +5,7 @@
 //! never descend into a share. It creates a symlink instead. If the share is missing, the node
 //! reports an error and does not give tasks an empty directory.
 
-use lote_shared::model::FailureInfo;
+use lote_types::model::FailureInfo;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;

@@ -1,10 +1,10 @@
 //! The notices that users of Slurm expect at the end of a job: a line in its output, and a mail.
 //! Pure.
 
-use lote_shared::model::{AttemptOutcome, Timestamp};
-use lote_shared::protocol::host::KillReason;
-use lote_shared::spec::slurm::mail::Event;
-use lote_shared::words::duration;
+use lote_types::model::{AttemptOutcome, Timestamp};
+use lote_types::protocol::host::KillReason;
+use lote_types::spec::slurm::mail::Event;
+use lote_types::words::duration;
 
 /// The end of one run of a job.
 #[derive(Debug)]

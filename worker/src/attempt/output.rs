@@ -9,7 +9,7 @@ use crate::beneath::open_without_magic;
 use crate::user_process;
 use crate::users::User;
 use crate::users::rights::acting_in;
-use lote_shared::model::{FailureInfo, OutputTo};
+use lote_types::model::{FailureInfo, OutputTo};
 use rustix::fs::{OFlags, PROC_SUPER_MAGIC, fstatfs};
 use rustix::io::Errno;
 use std::fs::File;
@@ -198,7 +198,7 @@ mod tests {
             "{failure:?}"
         );
         if rustix::process::geteuid().is_root() {
-            let alice = crate::keeper::wire::Credentials { user: 1_001, group: 1_001, also: 1_001 };
+            let alice = lote_keeper::wire::Credentials { user: 1_001, group: 1_001, also: 1_001 };
             let alice = User {
                 name: "alice".to_owned(),
                 credentials: alice,

@@ -4,13 +4,13 @@
 //! Attempts that need the same package at the same time wait for the first of them.
 
 use super::transfer::{FileToFetch, Retries, Source, retrying};
-use crate::removal::remove_tree;
 use crate::room;
-use lote_shared::model::{
-    ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
-};
+use lote_keeper::removal::remove_tree;
 use lote_shared::package_zip;
 use lote_shared::turns::Turns;
+use lote_types::model::{
+    ApplicationId, FailureInfo, PackageReference, PackageVersion, package_directory,
+};
 use rustix::fs::syncfs;
 use std::fs::{self, File};
 use std::io;

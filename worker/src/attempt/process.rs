@@ -2,10 +2,11 @@
 //! with. Pure.
 
 use lote_keeper::process::{ProcessSpec, UserSetup};
-use lote_shared::model::OutputTo;
-use lote_shared::spec::process::{Process, Start};
-use lote_shared::spec::slurm::Order;
-use lote_shared::spec::slurm::variables::{self, Here};
+use lote_types::model::OutputTo;
+use lote_types::spec::process::{Process, Start};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::variables;
+use lote_types::spec::slurm::variables::Here;
 use std::collections::BTreeMap;
 use std::path::Path;
 

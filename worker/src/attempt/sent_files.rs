@@ -6,7 +6,7 @@
 //! wrote that list, so the check must run with the submitter's rights.
 
 use crate::beneath::open_beneath;
-use lote_shared::spec::process::{FileSums, SUMS_FILE};
+use lote_types::spec::process::{FileSums, SUMS_FILE};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use sha2::{Digest, Sha256};
 use std::fs::File;

@@ -1,7 +1,7 @@
 //! Gives jobs from Slurm's commands `srun` and the others. The submitter's own links may be on
 //! another machine.
 
-use lote_shared::spec::slurm::COMMANDS;
+use lote_types::spec::slurm::COMMANDS;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};

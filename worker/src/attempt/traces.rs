@@ -7,12 +7,12 @@ use super::machine::{Input, ProcessEnd};
 use super::output;
 use super::reason::{LENGTH_MAX, error, reason};
 use crate::files::open_below;
-pub use crate::keeper::setup::SetupStep;
-use crate::keeper::wire::{Cause as EndCause, SpawnError};
 use crate::layout::TaskLayout;
 use crate::room::{Cause, Disk, Room, taken};
 use crate::users::User;
-use lote_shared::model::{NodeError, OutputTo};
+pub use lote_keeper::setup::SetupStep;
+use lote_keeper::wire::{Cause as EndCause, SpawnError};
+use lote_types::model::{NodeError, OutputTo};
 use std::io::Read;
 use std::path::PathBuf;
 
@@ -129,9 +129,9 @@ impl Traces {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keeper::wire::Credentials;
     use crate::users::rights::{Owner, give};
-    use lote_shared::model::FailureInfo;
+    use lote_keeper::wire::Credentials;
+    use lote_types::model::FailureInfo;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use std::fs;
     use std::os::unix::fs::symlink;

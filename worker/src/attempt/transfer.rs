@@ -6,7 +6,7 @@
 
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
-use lote_shared::model::Producer;
+use lote_types::model::Producer;
 use rand::Rng;
 use std::io;
 use std::path::Path;

@@ -4,8 +4,8 @@
 use super::fetch::local_failure;
 use lote_shared::folders::archive;
 use lote_shared::folders::index::{Content, as_path, invalid};
-use lote_shared::model::FailureInfo;
-use lote_shared::spec::process::TREE_FILE;
+use lote_types::model::FailureInfo;
+use lote_types::spec::process::TREE_FILE;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;

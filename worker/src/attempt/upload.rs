@@ -7,11 +7,11 @@ use super::reason::both_ends;
 use super::transfer::{Error, Retries, Sink, retrying, shown};
 use crate::beneath::open_without_magic;
 use crate::files::open_below;
-use crate::keeper::wire::Credentials;
 use crate::layout::TaskLayout;
 use crate::users::rights::acting_in;
 use futures::stream::{self, StreamExt};
-use lote_shared::model::{FailureInfo, OutputFile, Producer};
+use lote_keeper::wire::Credentials;
+use lote_types::model::{FailureInfo, OutputFile, Producer};
 use rustix::fs::OFlags;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -344,7 +344,7 @@ impl Logs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::{ContainerDestination, UploadCondition};
+    use lote_types::model::{ContainerDestination, UploadCondition};
 
     #[test]
     fn a_file_is_lost_if_others_replaced_it_everywhere() {

@@ -1,11 +1,11 @@
 //! The forms in which keepers and workers of the releases need an attempt.
 
 use lote_keeper::versions::KeeperFeatures;
-use lote_shared::protocol::codec;
-use lote_shared::protocol::host::{Part, SharedJobData};
-use lote_shared::spec::TaskSpec;
-use lote_shared::versions::host::TaskLaunch;
-use lote_shared::versions::process::to_shell_line;
+use lote_types::protocol::codec;
+use lote_types::protocol::host::{Part, SharedJobData};
+use lote_types::spec::TaskSpec;
+use lote_types::versions::host::TaskLaunch;
+use lote_types::versions::process::to_shell_line;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

@@ -13,7 +13,7 @@ fn main() -> ExitCode {
         eprintln!("unknown option `{}`", flag.display());
         return ExitCode::from(2);
     }
-    match lote_worker::keeper::run(Path::new(directory)) {
+    match lote_keeper::run(Path::new(directory)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("lote keeper: {error}");

@@ -4,11 +4,11 @@
 //! minute, so that a directory of many files is read once and not once for each page.
 
 use super::{ENTRIES_MAX, NodeFiles, Root, TASK_DEPTH, or_packed, packs, refuse};
-use crate::keeper::sys::boottime_ms;
 use crate::layout::inside;
-use crate::names;
-use lote_shared::model::NodeKey;
-use lote_shared::protocol::files::{Entry, Error};
+use lote_keeper::sys::boottime_ms;
+use lote_shared::file_names;
+use lote_types::model::NodeKey;
+use lote_types::protocol::files::{Entry, Error};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Dir, FileType, OFlags, statat};
 use std::collections::{BTreeMap, VecDeque};
@@ -125,7 +125,7 @@ impl NodeFiles<'_> {
         let path = join(base, below);
         let flags = if below.is_empty() { OFlags::empty() } else { OFlags::NOFOLLOW };
         let named = |(name, is_directory): (OsString, bool)| {
-            (names::as_text(&name).into_owned(), is_directory)
+            (file_names::as_text(&name).into_owned(), is_directory)
         };
         let found = self
             .root

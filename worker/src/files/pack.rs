@@ -8,8 +8,8 @@
 //! only its size.
 
 use lote_keeper::journal::check;
-use lote_shared::protocol::codec;
-use lote_shared::protocol::files::Properties;
+use lote_types::protocol::codec;
+use lote_types::protocol::files::Properties;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::fs::File;

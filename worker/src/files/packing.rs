@@ -7,7 +7,7 @@ use super::packs::{FOLDER, JOBS, Packs};
 use super::{Root, properties};
 use crate::attempt::directories::set_aside;
 use crate::layout::{job_path, removed};
-use crate::removal::remove_tree;
+use lote_keeper::removal::remove_tree;
 use rustix::fs::{FileType, OFlags, fstat};
 use smol_str::SmolStr;
 use std::fs;

@@ -11,7 +11,7 @@ use super::TASK_DEPTH;
 use super::pack::{self, Item, Slot};
 use super::packing::Loose;
 use crate::layout::inside;
-use lote_shared::protocol::files::Error;
+use lote_types::protocol::files::Error;
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::OFlags;
 use smol_str::SmolStr;

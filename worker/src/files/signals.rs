@@ -2,10 +2,10 @@
 //! pipes.
 
 use super::{Root, Served};
-use crate::keeper::wire::Request;
-use lote_shared::model::SignalTarget;
-use lote_shared::protocol::files::Error;
-use lote_shared::spec::slurm::steps;
+use lote_keeper::wire::Request;
+use lote_types::model::SignalTarget;
+use lote_types::protocol::files::Error;
+use lote_types::spec::slurm::steps;
 use rustix::fs::{Dir, FileType, OFlags, fstat};
 
 /// The maximum number of entries to read from the steps' folder, which the task could fill.

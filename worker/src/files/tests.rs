@@ -4,7 +4,7 @@
 mod packed;
 
 use super::*;
-use lote_shared::protocol::files::Entry;
+use lote_types::protocol::files::Entry;
 use rustix::fs::Mode;
 use std::os::unix::fs::symlink;
 

@@ -8,7 +8,7 @@ use lote_shared::folders::index::{Content, Entry, Index, as_path, join, parents}
 use lote_shared::folders::patterns::SyncPatterns;
 use lote_shared::folders::write_back::has_acl;
 use lote_shared::folders::{WITH_FOLDERS, archive};
-use lote_shared::protocol::delivery::{Remark, Remarks};
+use lote_types::protocol::delivery::{Remark, Remarks};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::collections::BTreeMap;

@@ -6,18 +6,18 @@
 
 use super::stage::StageRecord;
 use super::{paths_in, short_hash};
-use crate::removal::remove_tree;
 use crate::room;
+use lote_keeper::removal::remove_tree;
 use lote_shared::chunks::Manifest;
 use lote_shared::chunks::read::Reader;
 use lote_shared::folders::archive;
 use lote_shared::folders::index::{self, Content, Index, as_path, invalid};
 use lote_shared::folders::memory::{Located, Merge};
-use lote_shared::model::TaskId;
-use lote_shared::protocol::results::ResultOrigin;
 use lote_shared::sparse::SparseWriter;
-use lote_shared::spec::folder::{Contents, SentTree};
-use lote_shared::versions::delivery::unknown_origin;
+use lote_types::model::TaskId;
+use lote_types::protocol::results::ResultOrigin;
+use lote_types::spec::folder::{Contents, SentTree};
+use lote_types::versions::delivery::unknown_origin;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};

@@ -6,8 +6,8 @@
 //! folders never change. Relative paths are below the attempt's stage.
 
 use super::stage::HOME;
-use crate::keeper::mounts::MountStep;
-use lote_shared::spec::folder::{Snapshot, may_travel};
+use lote_keeper::mounts::MountStep;
+use lote_types::spec::folder::{Snapshot, may_travel};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CString, OsString};
 use std::io;
@@ -298,7 +298,7 @@ impl NeededMounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::spec::folder::SentTree;
+    use lote_types::spec::folder::SentTree;
 
     /// A machine with these folders, and a link from `/link` to `/etc`.
     struct Folders(&'static [&'static str]);

@@ -6,10 +6,10 @@ use super::mount_plan::{ENTRIES_MAX, MachineEntry, MachineFiles, MountPlan, c_pa
 use super::stage::{Stage, StageRecord, UPPER};
 use super::{LAYOUTS, make_folder};
 use crate::attempt::output::as_user;
-use crate::keeper::mounts::NamespacePlan;
 use crate::users::User;
 use crate::users::namespace::is_real_root;
 use crate::users::rights::{self, Owner};
+use lote_keeper::mounts::NamespacePlan;
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsString};
 use std::fs::{self, File, FileType};

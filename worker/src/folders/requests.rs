@@ -3,15 +3,15 @@
 
 use super::{Folders, blocking};
 use crate::attempt::output::as_user;
-use crate::keeper::wire::Credentials;
 use crate::user_process;
 use crate::users::here::People;
 use crate::users::{TaskUsers, User};
-use lote_shared::model::Person;
-use lote_shared::protocol::folder::{Action, Delivery, Request, Response, Sight, marker_name};
-use lote_shared::protocol::results::DeliveryOrder;
+use lote_keeper::wire::Credentials;
 use lote_shared::turns::Turns;
-use lote_shared::versions::delivery as released;
+use lote_types::model::Person;
+use lote_types::protocol::folder::{Action, Delivery, Request, Response, Sight, marker_name};
+use lote_types::protocol::results::DeliveryOrder;
+use lote_types::versions::delivery as released;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;

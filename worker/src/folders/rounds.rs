@@ -15,7 +15,7 @@ use lote_shared::folders::archive;
 use lote_shared::folders::index::{Content, Entry, Index, as_path, parents};
 use lote_shared::folders::patterns::SyncPatterns;
 use lote_shared::folders::writers::Writers;
-use lote_shared::protocol::results::ResultKind;
+use lote_types::protocol::results::ResultKind;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;

@@ -3,9 +3,9 @@
 
 use super::{make_folder, remove};
 use lote_shared::chunks::Manifest;
-use lote_shared::model::Producer;
-use lote_shared::protocol::results::{ResultFacts, ResultKind, ResultTicket};
-use lote_shared::spec::folder::{Contents, Snapshot};
+use lote_types::model::Producer;
+use lote_types::protocol::results::{ResultFacts, ResultKind, ResultTicket};
+use lote_types::spec::folder::{Contents, Snapshot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

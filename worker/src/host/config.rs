@@ -3,13 +3,13 @@
 use crate::address::AnnouncedAddress;
 use crate::attempt::http::Limits;
 use crate::attempt::transfer::Retries;
-use crate::keeper::client;
 use crate::machine::Machine;
 use crate::session::Coordinator;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
-use lote_shared::model::{HostCapacity, PortRange};
+use lote_keeper::client;
 use lote_shared::open_files;
+use lote_types::model::{HostCapacity, PortRange};
 use std::time::Duration;
 
 impl WorkerConfig {
@@ -35,7 +35,7 @@ impl WorkerConfig {
             shares: Machine::this(None),
             discover: false,
             grace: Duration::from_secs(5),
-            slurm_grace_ms: lote_shared::spec::slurm::GRACE_MS,
+            slurm_grace_ms: lote_types::spec::slurm::GRACE_MS,
             transfers: Limits::default(),
             rates: crate::swarm::Rates::default(),
             retries: Retries::default(),

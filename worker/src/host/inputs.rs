@@ -1,8 +1,8 @@
 //! The channels that the host loop listens to.
 
-use crate::keeper::wire::Event;
 use crate::node::actor::NodeExit;
 use crate::session::FromSession;
+use lote_keeper::wire::Event;
 use tokio::sync::mpsc;
 
 pub enum HostInput {

@@ -2,12 +2,12 @@
 //! leader's order.
 
 use crate::context::HostContext;
-use crate::keeper::scope::is_machine_stopping;
+use lote_keeper::scope::is_machine_stopping;
 use lote_shared::hook;
-use lote_shared::model::{
+use lote_types::model::{
     BootReport, KernelBootId, MachineBoot, REBOOT_WITHIN_MS, RebootOrder, Timestamp,
 };
-use lote_shared::protocol::host::HostMessage;
+use lote_types::protocol::host::HostMessage;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,10 +7,11 @@
 use super::{Control, GenerationEnd, Host};
 use crate::attempt::container::orphans;
 use crate::context::signal;
-use crate::keeper::client::{self, KeeperConnection, KeeperLink};
-use crate::keeper::wire::{Event, Request};
 use crate::node::actor::ToNode;
-use lote_shared::model::BootId;
+use lote_keeper::client;
+use lote_keeper::client::{KeeperConnection, KeeperLink};
+use lote_keeper::wire::{Event, Request};
+use lote_types::model::BootId;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;

@@ -5,8 +5,9 @@
 //! again.
 
 use super::stopping::stop_keeper;
-use crate::keeper::client::{self, Error, KeeperConfig, KeeperConnection};
-use crate::keeper::has_children;
+use lote_keeper::client;
+use lote_keeper::client::{Error, KeeperConfig, KeeperConnection};
+use lote_keeper::has_children;
 use std::time::Duration;
 use tokio::time::Instant;
 

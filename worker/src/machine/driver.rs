@@ -3,7 +3,7 @@
 pub(super) mod amd;
 pub(super) mod nvidia;
 
-use lote_shared::model::MachineFault;
+use lote_types::model::MachineFault;
 use rustix::fs::{Mode, stat};
 use serde::{Deserialize, Serialize};
 use std::fs;

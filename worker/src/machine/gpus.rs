@@ -4,7 +4,7 @@
 use super::Holder;
 use super::driver::{Card, GpuLook, Reading, amd};
 use super::offer::{self, GpuChoice};
-use lote_shared::model::{FaultSubject, GpuTrouble, GpuUse, MachineFault, NodeKey};
+use lote_types::model::{FaultSubject, GpuTrouble, GpuUse, MachineFault, NodeKey};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -329,7 +329,7 @@ fn numbers(count: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::TaskKey;
+    use lote_types::model::TaskKey;
 
     const HOLDER: Holder = (NodeKey(1), TaskKey(7));
 

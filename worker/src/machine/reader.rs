@@ -5,7 +5,7 @@
 //! that library.
 
 use super::driver::{self, GpuLook, nvidia};
-use lote_shared::model::{FaultSubject, MachineFault};
+use lote_types::model::{FaultSubject, MachineFault};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

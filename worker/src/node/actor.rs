@@ -16,18 +16,18 @@ use crate::attempt::directories;
 use crate::attempt::machine::{Input, ProcessEnd};
 use crate::context::{HostContext, NodeContext, guarded, signal};
 use crate::files::{Packs, Roots, Served};
-use crate::keeper::wire::Request;
 use crate::kept_logs;
 use crate::layout::{NODE_DIRECTORIES, NodeLayout, removed, task_path};
-use crate::removal::remove_tree;
 use crate::room::Disk;
 use crate::users::{TaskUsers, group_of, rights};
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
     SpawnHandle, WrapFuture,
 };
-use lote_shared::model::{AttemptOutcome, AttemptRef, NodeError, NodeKey, Others, Usage};
-use lote_shared::protocol::host::{KillReason, LeaderMessage, NodeGrant};
+use lote_keeper::removal::remove_tree;
+use lote_keeper::wire::Request;
+use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, NodeKey, Others, Usage};
+use lote_types::protocol::host::{KillReason, LeaderMessage, NodeGrant};
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;

@@ -8,9 +8,9 @@
 use super::machine::Note;
 use super::retention::DirectoryName;
 use lote_keeper::journal::Journal;
-use lote_shared::model::BootId;
-use lote_shared::protocol::host::NodeGrant;
-use lote_shared::versions::host as released;
+use lote_types::model::BootId;
+use lote_types::protocol::host::NodeGrant;
+use lote_types::versions::host as released;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::node::retention::RetainedDirectory;
     use crate::small_disk::SmallDisk;
-    use lote_shared::model::{AccountId, NodeKey, TaskKey};
+    use lote_types::model::{AccountId, NodeKey, TaskKey};
 
     fn grant() -> NodeGrant {
         NodeGrant {

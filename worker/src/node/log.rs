@@ -1,7 +1,7 @@
 //! A log of a node's recent events. It is kept in memory, so a restart of the worker loses it.
 
-use lote_shared::model::{AttemptOutcome, AttemptRef, Timestamp};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::model::{AttemptOutcome, AttemptRef, Timestamp};
+use lote_types::protocol::host::HostMessage;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

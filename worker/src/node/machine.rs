@@ -32,8 +32,8 @@ use super::prefetch::{Prefetch, worth_telling};
 use super::retention::{DirectoryName, RetainedDirectory, Retention};
 use super::start::{StartTaskProgress, Verdict};
 use litemap::LiteMap;
-use lote_shared::model::{AttemptOutcome, AttemptRef, NodeError, StartTaskState, TaskKey};
-use lote_shared::protocol::host::{
+use lote_types::model::{AttemptOutcome, AttemptRef, NodeError, StartTaskState, TaskKey};
+use lote_types::protocol::host::{
     AttemptEnd, AttemptReport, HostMessage, KillReason, NodeGrant, NodePhase, Part, SharedJobData,
     TaskChunk,
 };

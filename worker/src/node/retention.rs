@@ -2,7 +2,7 @@
 //! `files-and-storage.md` §6). Pure; its state survives a restart of the worker through
 //! `node::journal`.
 
-use lote_shared::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
+use lote_types::model::{TaskConstraints, TaskKey, Timestamp, beginning_of};
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use std::cmp::Ordering;

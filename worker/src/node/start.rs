@@ -2,10 +2,10 @@
 //! the status reported for it.
 
 use crate::attempt::mounts;
-use lote_shared::model::{
+use lote_types::model::{
     AttemptOutcome, FailureInfo, StartTaskInfo, StartTaskState, TaskResult, Timestamp, may_retry,
 };
-use lote_shared::spec::StartTask;
+use lote_types::spec::StartTask;
 
 const BACK_OFF_FIRST_MS: u64 = 1_000;
 const BACK_OFF_MAX_MS: u64 = 60_000;
@@ -114,7 +114,7 @@ fn back_off_ms(retries: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::UserIdentity;
+    use lote_types::model::UserIdentity;
 
     #[test]
     fn a_node_without_its_mount_takes_no_tasks_even_if_these_need_not_wait() {

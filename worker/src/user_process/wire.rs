@@ -1,9 +1,9 @@
 //! The messages between a worker and a user's child process. Both are of the same build, so the
 //! format may change freely.
 
-use crate::keeper::wire::{Credentials, read_frame, write_frame};
-use lote_shared::protocol::delivery::Delivery;
-use lote_shared::protocol::results::DeliveryOrder;
+use lote_keeper::wire::{Credentials, read_frame, write_frame};
+use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::results::DeliveryOrder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;

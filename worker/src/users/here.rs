@@ -4,8 +4,8 @@
 //! Here the same user id may belong to another person, and system groups such as `docker` differ,
 //! so only this machine may grant those groups.
 
-use crate::keeper::sys::boottime_ms;
-use lote_shared::model::{FailureInfo, Person};
+use lote_keeper::sys::boottime_ms;
+use lote_types::model::{FailureInfo, Person};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;

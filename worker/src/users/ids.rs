@@ -6,7 +6,7 @@
 
 use super::namespace::has_ids;
 use lote_keeper::users::{POOL_IDS_FIRST, POOL_IDS_MASK};
-use lote_shared::model::{FaultSubject, MachineFault};
+use lote_types::model::{FaultSubject, MachineFault};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -7,11 +7,11 @@
 
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
-use lote_shared::model::Person;
 use lote_shared::network::{Identity, Network, OpenError, Protocol};
 use lote_shared::pass::{WISH_MAX, socket_of_people};
-use lote_shared::protocol::people::{Answer, Request};
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
+use lote_types::model::Person;
+use lote_types::protocol::people::{Answer, Request};
 use serde_json::json;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};

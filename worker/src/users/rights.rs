@@ -13,7 +13,7 @@
 //! The worker is root and other people's processes run beside it. So it writes into a task's
 //! directory only before handing it to the task's user, or as that user.
 
-use crate::keeper::wire::Credentials;
+use lote_keeper::wire::Credentials;
 use rustix::fs::Stat;
 use rustix::process::Uid;
 use std::fs::{self, File, Permissions};

@@ -4,8 +4,8 @@
 use super::mpi::library::PmixLack;
 use super::wire::TaskEvent;
 use libc::{SIGINT, SIGKILL, SIGTERM};
-use lote_shared::spec::slurm::GRACE_MS;
-use lote_shared::spec::slurm::steps::{Exit, OverMemory, StepCause, StepEnd};
+use lote_types::spec::slurm::GRACE_MS;
+use lote_types::spec::slurm::steps::{Exit, OverMemory, StepCause, StepEnd};
 
 /// Within this time a second Ctrl-C ends the step.
 const AGAIN_WITHIN_MS: u64 = 1_000;

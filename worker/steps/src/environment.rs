@@ -3,9 +3,9 @@
 
 use super::wire::PartSpec;
 use lote_keeper::MARKER;
-use lote_shared::model::PortRange;
-use lote_shared::spec::process::Limit;
-use lote_shared::spec::slurm::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
+use lote_types::model::PortRange;
+use lote_types::spec::process::Limit;
+use lote_types::spec::slurm::variables::{OF_SRUN, TMPDIR, is_of_a_job, is_of_a_rank};
 use rustix::fs::Mode;
 use rustix::process::{Rlimit, getrlimit, setrlimit, umask};
 use rustix::thread::{CpuSet, sched_setaffinity};

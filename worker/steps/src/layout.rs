@@ -1,6 +1,6 @@
 //! Decides on which machines, cores and GPUs of its job a step runs. Pure.
 
-use lote_shared::spec::slurm::variables::{spread, spread_within};
+use lote_types::spec::slurm::variables::{spread, spread_within};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::num::NonZeroU32;

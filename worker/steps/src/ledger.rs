@@ -5,7 +5,8 @@
 //! lock however the step ends, which frees the cores and GPUs.
 
 use super::layout::{JobNode, NodeClaim, StepShape};
-use lote_shared::spec::slurm::steps::{self, StepRecord};
+use lote_types::spec::slurm::steps;
+use lote_types::spec::slurm::steps::StepRecord;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use std::fs::{self, File, OpenOptions};
 use std::hash::{DefaultHasher, Hash, Hasher};

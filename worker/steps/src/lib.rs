@@ -28,7 +28,7 @@ use job::EnclosingJob;
 use launcher::{ConnectedPart, Launcher, terminal_size};
 use ledger::LedgerEntry;
 use lote_shared::clock;
-use lote_shared::spec::slurm::steps::{OverMemory, StepEnd, StepRecord};
+use lote_types::spec::slurm::steps::{OverMemory, StepEnd, StepRecord};
 use plan::StepPlan;
 use request::StepRequest;
 use std::os::unix::net::UnixStream;

@@ -10,8 +10,8 @@ use super::wire::{self, FromPart, Outbox, PartSpec, RankSpec, StreamRoute, TaskE
 use anyhow::{Context, bail, ensure};
 use lote_keeper::terminals::{PseudoTerminal, resize};
 use lote_keeper::wire::{read_frame, write_frame};
-use lote_shared::spec::slurm::steps::OverMemory;
-use lote_shared::spec::slurm::{GRACE_MS, steps};
+use lote_types::spec::slurm::steps::OverMemory;
+use lote_types::spec::slurm::{GRACE_MS, steps};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,10 +5,10 @@ use super::layout::{NodeClaim, counts};
 use super::mpi::MpiWorld;
 use super::wire::{PartSpec, RankSpec, StreamRoute};
 use crate::request::{StepRequest, StreamTarget};
-use lote_shared::model::TerminalSize;
-use lote_shared::spec::slurm::steps::StepRecord;
-use lote_shared::spec::slurm::variables::per_node;
-use lote_shared::typed::{hostlist, patterns};
+use lote_types::model::TerminalSize;
+use lote_types::spec::slurm::steps::StepRecord;
+use lote_types::spec::slurm::variables::per_node;
+use lote_types::typed::{hostlist, patterns};
 use std::path::PathBuf;
 
 const NAME_MAX: usize = 200;

@@ -3,7 +3,7 @@
 
 use crate::request::StepRequest;
 use anyhow::{Context, anyhow};
-use lote_shared::typed::numbers::Range;
+use lote_types::typed::numbers::Range;
 use std::path::{Path, PathBuf};
 
 pub fn of_ranks(

@@ -4,8 +4,8 @@
 #![allow(unsafe_code)]
 
 use anyhow::Context;
-use lote_shared::model::signal_number;
-use lote_shared::spec::slurm::steps::{Exit, StepEnd};
+use lote_types::model::signal_number;
+use lote_types::spec::slurm::steps::{Exit, StepEnd};
 use rustix::process::Signal;
 use std::io;
 use std::mem::MaybeUninit;

@@ -2,9 +2,9 @@
 
 use super::mpi::MpiWorld;
 use lote_keeper::wire::{encode, read_frame, write_frame};
-use lote_shared::model::TerminalSize;
-use lote_shared::spec::process::Limit;
-use lote_shared::spec::slurm::steps::{OverMemory, StepEnd};
+use lote_types::model::TerminalSize;
+use lote_types::spec::process::Limit;
+use lote_types::spec::slurm::steps::{OverMemory, StepEnd};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -6,18 +6,18 @@
     reason = "this leader is a process of its own kind, with the machine's clock"
 )]
 
-use lote_shared::model::{
+use lote_shared::network::{Config, Identity, Incoming, Network, PeerId, Protocol, Role, Stream};
+use lote_shared::protocol::members::{Member, member};
+use lote_types::model::{
     AccountId, Attempt, AttemptOutcome, AttemptRef, HostCapacity, HostKey, NodeKey, TaskId,
     TaskKey, Timestamp, UserIdentity,
 };
-use lote_shared::network::{Config, Identity, Incoming, Network, PeerId, Protocol, Role, Stream};
-use lote_shared::protocol::host::{
+use lote_types::protocol::host::{
     Answer, AttemptReport, Frame, Greeting, Hello, HostMessage, LeaderMessage, LeaderRedirect,
     Lease, NodeGrant, NodePhase, PROTOCOL, Part, SharedJobData, TaskChunk, TaskLaunch, Welcome,
 };
-use lote_shared::protocol::members::{Member, member};
-use lote_shared::protocol::session::{Limits, Resume, Resumed, Session, SessionId};
-use lote_shared::spec::{StartTask, TaskSpec};
+use lote_types::protocol::session::{Limits, Resume, Resumed, Session, SessionId};
+use lote_types::spec::{StartTask, TaskSpec};
 use lote_worker::users::TaskUsers;
 use lote_worker::{Worker, WorkerConfig};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -265,7 +265,7 @@ impl Leader {
                 {
                     stream.send(&Frame::<LeaderMessage>::Ack { up_to }).await.unwrap();
                 }
-                if new == lote_shared::protocol::session::Accept::New {
+                if new == lote_types::protocol::session::Accept::New {
                     self.take(message);
                 }
             }

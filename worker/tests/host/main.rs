@@ -7,10 +7,10 @@ mod fake_leader;
 use fake_leader::{
     Leader, NODE, attempt, grant, keeper_command, launch, start_task, worker, worker_with,
 };
-use lote_shared::model::{AttemptOutcome, NodeKey, RestartCause};
 use lote_shared::network::{Identity, Protocol};
-use lote_shared::protocol::files::{Operation, Request, Response};
-use lote_shared::protocol::host::{
+use lote_types::model::{AttemptOutcome, NodeKey, RestartCause};
+use lote_types::protocol::files::{Operation, Request, Response};
+use lote_types::protocol::host::{
     HostMessage, KillReason, LeaderMessage, NodePhase, TaskDirectory,
 };
 use std::path::PathBuf;
@@ -33,10 +33,7 @@ impl Rig {
         Rig::with_grants(vec![grant(NODE, slots, None)], 10_000).await
     }
 
-    async fn with_grants(
-        grants: Vec<lote_shared::protocol::host::NodeGrant>,
-        lease_ms: u64,
-    ) -> Rig {
+    async fn with_grants(grants: Vec<lote_types::protocol::host::NodeGrant>, lease_ms: u64) -> Rig {
         let directory = tempfile::tempdir().unwrap();
         let identity = Identity::ephemeral();
         let mut leader = Leader::new(identity.peer()).await;
@@ -378,7 +375,7 @@ async fn files_are_read_while_they_grow_and_cleaned_when_told() {
     assert_eq!(rig.leader.outcome(1).await, exited(0));
     assert_eq!(ask(read(4, None), NODE).await.1, "two\n");
     let gone = ask(read(0, None), NodeKey(99)).await.0;
-    assert_eq!(gone, Response::Error(lote_shared::protocol::files::Error::NodeUnavailable));
+    assert_eq!(gone, Response::Error(lote_types::protocol::files::Error::NodeUnavailable));
     let directory = |task| TaskDirectory {
         job_id: "job".into(),
         task_id: "t1".into(),

@@ -6,12 +6,12 @@ mod other_users;
 #[path = "../../keeper/src/small_disk.rs"]
 mod small_disk;
 
-use lote_shared::model::TerminalSize;
-use lote_worker::keeper::client::{KeeperConfig, KeeperConnection, connect};
-use lote_worker::keeper::process::ProcessSpec;
-use lote_worker::keeper::sys::boottime_ms;
-use lote_worker::keeper::terminals;
-use lote_worker::keeper::wire::{Cause, Credentials, Event, Exit, Request, SpawnError};
+use lote_keeper::client::{KeeperConfig, KeeperConnection, connect};
+use lote_keeper::process::ProcessSpec;
+use lote_keeper::sys::boottime_ms;
+use lote_keeper::terminals;
+use lote_keeper::wire::{Cause, Credentials, Event, Exit, Request, SpawnError};
+use lote_types::model::TerminalSize;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Processes of other users, which start in the keeper's memory. These tests need root.
 
 use super::*;
-use lote_shared::model::OutputTo;
-use lote_worker::keeper::process::UserSetup;
+use lote_keeper::process::UserSetup;
+use lote_types::model::OutputTo;
 
 #[tokio::test]
 #[ignore = "needs root"]

@@ -3,7 +3,7 @@
 
 mod server;
 
-use lote_shared::model::{
+use lote_types::model::{
     ContainerDestination, FailureCategory, FailureInfo, OutputFile, ResourceFile, ResourceSource,
     UploadCondition,
 };

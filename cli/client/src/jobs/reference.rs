@@ -5,7 +5,7 @@ use crate::{Client, code_of, part};
 use anyhow::{Context, bail};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::jobs::NewestJobs;
-use lote_shared::model::{JobId, NOTIFY_METADATA};
+use lote_types::model::{JobId, NOTIFY_METADATA};
 
 /// The latest job is looked for among this many, and then among the larger number.
 const LAST_AMONG: [usize; 2] = [20, lote_api::jobs::SHOWN_MAX];

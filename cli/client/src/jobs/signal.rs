@@ -4,7 +4,7 @@ use crate::{Client, code_of, part};
 use futures::{StreamExt, stream};
 use lote_api::running::{self, Signalled, signal_path};
 use lote_api::views::{JobView, TaskView};
-use lote_shared::model::signal_number;
+use lote_types::model::signal_number;
 use serde_json::json;
 
 const TASKS_AT_ONCE: usize = 16;

@@ -2,7 +2,7 @@
 
 use crate::{Client, code_of, part};
 use anyhow::{Context, bail};
-use lote_shared::spec::{OtherJob, StartChange, StartConditions};
+use lote_types::spec::{OtherJob, StartChange, StartConditions};
 use serde_json::json;
 
 /// Makes the change; returns the conditions that the job had before.

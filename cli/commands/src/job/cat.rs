@@ -7,7 +7,7 @@ use lote_client::jobs::{reference, runs};
 use lote_client::options::is_for_a_person;
 use lote_client::{Client, code_of, part};
 use lote_jobs::follow::task::{FollowedFile, follow, may_run};
-use lote_shared::model::OutputTo;
+use lote_types::model::OutputTo;
 use serde_json::Value;
 use std::cell::RefCell;
 use std::io::Write;

@@ -4,8 +4,8 @@ use super::list::state_words;
 use crate::times;
 use lote_api::jobs::{JobSummary, QueuePosition};
 use lote_api::overview::JobOverview;
-use lote_shared::words;
 use lote_terminal::output::{self, Column, or_dash};
+use lote_types::words;
 use serde_json::json;
 
 /// In a narrower terminal, the age gives its room to the command.

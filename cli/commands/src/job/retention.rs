@@ -3,9 +3,9 @@
 use anyhow::{Context, bail};
 use lote_api::jobs::JobRetention;
 use lote_client::options::{ClientOptions, client};
-use lote_shared::words;
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, one_line};
+use lote_types::typed::duration::Seconds;
+use lote_types::words;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -11,9 +11,9 @@ use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, hints, part};
 use lote_jobs::files::sent::{Changes, Collected};
 use lote_jobs::{files, follow};
-use lote_shared::typed::numbers::Numbers;
-use lote_terminal::duration::Seconds;
 use lote_terminal::output;
+use lote_types::typed::duration::Seconds;
+use lote_types::typed::numbers::Numbers;
 use serde_json::json;
 use std::process::ExitCode;
 

@@ -7,11 +7,12 @@ use lote_api::retry::Runs;
 use lote_client::jobs::{change_needs, reference, runs};
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, part, personal};
-use lote_shared::model::Timestamp;
-use lote_shared::typed::Memory;
-use lote_shared::{clock, words};
-use lote_terminal::duration::Seconds;
+use lote_shared::clock;
 use lote_terminal::output;
+use lote_types::model::Timestamp;
+use lote_types::typed::Memory;
+use lote_types::typed::duration::Seconds;
+use lote_types::words;
 use serde_json::{Map, Value, json};
 
 #[derive(Debug, clap::Args)]

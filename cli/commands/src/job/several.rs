@@ -11,8 +11,8 @@ use lote_client::jobs::runs::Latest;
 use lote_client::options::{ClientOptions, client};
 use lote_client::{Client, code_of, part, refused};
 use lote_jobs::files;
-use lote_shared::spec::StartChange;
 use lote_terminal::output::{self, Output};
+use lote_types::spec::StartChange;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 

@@ -6,8 +6,8 @@ use lote_api::running;
 use lote_client::jobs::reference;
 use lote_client::jobs::signal::{parse, send};
 use lote_client::options::{ClientOptions, client};
-use lote_shared::model::{SignalTarget, TaskState};
 use lote_terminal::output;
+use lote_types::model::{SignalTarget, TaskState};
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]

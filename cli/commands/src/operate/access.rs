@@ -5,8 +5,8 @@ use lote_api::states::RightsKind;
 use lote_client::jobs::reference;
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, one_line};
+use lote_types::typed::duration::Seconds;
 use serde_json::json;
 use std::process::ExitCode;
 

@@ -3,10 +3,10 @@
 use lote_api::usage::{LimitChange, LimitUse, Limits, PersonalLimit};
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
-use lote_shared::model::Mib;
-use lote_shared::model::demand::{MEMORY_LIMIT, STORAGE_QUOTA};
-use lote_shared::typed::Memory;
 use lote_terminal::output::{self, Column, one_line, or_dash};
+use lote_types::model::Mib;
+use lote_types::model::demand::{MEMORY_LIMIT, STORAGE_QUOTA};
+use lote_types::typed::Memory;
 use serde_json::json;
 use std::process::ExitCode;
 

@@ -10,9 +10,9 @@ use lote_api::status::shared_mark;
 use lote_client::Client;
 use lote_client::members::{DRAIN_LOOK, find, keep_workers, maintain, members, role_and_state};
 use lote_client::options::{ClientOptions, client, show};
-use lote_shared::model::{MemberRole, TokenId};
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, Column, Output, one_line, or_dash};
+use lote_types::model::{MemberRole, TokenId};
+use lote_types::typed::duration::Seconds;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -119,7 +119,7 @@ pub enum Host {
     /// `--if-cut-off stop`.
     Lease {
         /// The new lease, 2s to 1h
-        time: Option<lote_terminal::duration::Seconds>,
+        time: Option<lote_types::typed::duration::Seconds>,
         #[command(flatten)]
         common: ClientOptions,
     },
@@ -333,7 +333,7 @@ async fn clock(common: &ClientOptions, sets: bool) -> anyhow::Result<()> {
     let Clock { clock, ahead_ms } = Clock::deserialize(&answer)?;
     let how = match ahead_ms {
         0..1_000 => "not ahead of".to_owned(),
-        ms => format!("{} ahead of", lote_shared::words::age(ms)),
+        ms => format!("{} ahead of", lote_types::words::age(ms)),
     };
     output::say(
         common.output,
@@ -351,7 +351,7 @@ async fn lease(common: &ClientOptions, lease_ms: Option<u64>) -> anyhow::Result<
         None => client.get("/lote/lease").await?,
     };
     let Lease { lease_ms, longest_ms } = Lease::deserialize(&answer)?;
-    let [lease, longest] = [lease_ms, longest_ms].map(lote_shared::words::duration);
+    let [lease, longest] = [lease_ms, longest_ms].map(lote_types::words::duration);
     let text = if lease == longest {
         format!("the lease is {lease}")
     } else {

@@ -3,8 +3,8 @@
 use lote_api::people::{PATH, PersonView, Removal};
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
-use lote_shared::words::size;
 use lote_terminal::output::{self, plain};
+use lote_types::words::size;
 use serde_json::json;
 use std::process::ExitCode;
 

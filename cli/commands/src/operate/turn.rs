@@ -3,8 +3,8 @@
 use anyhow::{Context, ensure};
 use lote_api::usage::{FairShare, FairShareChange, Share};
 use lote_client::options::{ClientOptions, client};
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::{self, Column};
+use lote_types::typed::duration::Seconds;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;

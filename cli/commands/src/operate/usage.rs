@@ -4,8 +4,8 @@ use crate::times::Since;
 use anyhow::Context;
 use lote_api::usage::{UsageGroup, UsageLine, UsageReport};
 use lote_client::options::{ClientOptions, client};
-use lote_shared::model::Mib;
 use lote_terminal::output::{self, Column, Output, one_line};
+use lote_types::model::Mib;
 use std::process::ExitCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

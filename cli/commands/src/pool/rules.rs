@@ -3,12 +3,12 @@
 use lote_api::pools::{PATH, PoolView};
 use lote_client::options::{ClientOptions, client};
 use lote_client::part;
-use lote_shared::model::{IfCutOff, Mib, PoolRules};
-use lote_shared::spec::PoolRulesPatch;
-use lote_shared::typed::Memory;
-use lote_shared::words::duration;
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::say;
+use lote_types::model::{IfCutOff, Mib, PoolRules};
+use lote_types::spec::PoolRulesPatch;
+use lote_types::typed::Memory;
+use lote_types::typed::duration::Seconds;
+use lote_types::words::duration;
 
 /// The value of a rule; `None` removes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

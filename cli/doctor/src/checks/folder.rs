@@ -9,7 +9,7 @@ use futures::future::join_all;
 use lote_api::folder::HostSight;
 use lote_jobs::folder::pull;
 use lote_jobs::folder::trial::{self, TrialFolder};
-use lote_shared::protocol::folder::Sight;
+use lote_types::protocol::folder::Sight;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use crate::probes::Probe;
 use crate::probes::gpu::{GpuFacts, GpuTrial, RuntimeError};
 use crate::report::{Check, Outcome};
 use crate::runner::{Identity, Job};
-use lote_shared::model::Resources;
+use lote_types::model::Resources;
 
 pub async fn check(target: &Target<'_>) {
     let offered = target.place.host.gpus;

@@ -5,7 +5,7 @@ use crate::probes::Probe;
 use crate::probes::limits::{HELD_FOR, LIMIT_MIB, USED_MIB};
 use crate::report::Outcome;
 use crate::runner::NoAnswer;
-use lote_shared::model::Resources;
+use lote_types::model::Resources;
 
 pub async fn check(target: &Target<'_>) -> Outcome {
     let job = target

@@ -4,8 +4,8 @@ use super::{Target, ask_all};
 use crate::probes::Probe;
 use crate::probes::mpi::MpiFacts;
 use crate::report::{Check, Outcome};
-use lote_shared::model::EnvironmentSetting;
 use lote_steps::mpi::library;
+use lote_types::model::EnvironmentSetting;
 
 /// The only variables of the caller that a probe gets. Modules and virtualenvs choose an MPI
 /// through them.

@@ -4,10 +4,10 @@ use super::Target;
 use crate::probes::Probe;
 use crate::probes::services::{COORDINATOR_UNIT, ServiceFacts, Unit};
 use crate::report::{Check, Outcome};
-use lote_shared::model::member::CLOCK_OFF_MS;
-use lote_shared::spec::process::{Process, Start};
-use lote_shared::spec::slurm::mail::Mail;
-use lote_shared::spec::slurm::{Order, RareOptions};
+use lote_types::model::member::CLOCK_OFF_MS;
+use lote_types::spec::process::{Process, Start};
+use lote_types::spec::slurm::mail::Mail;
+use lote_types::spec::slurm::{Order, RareOptions};
 use std::ops::RangeInclusive;
 
 pub async fn check(target: &Target<'_>) {

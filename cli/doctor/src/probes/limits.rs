@@ -1,6 +1,6 @@
 //! A task that exceeds its memory, and the reason why a machine has only the meter.
 
-use lote_worker::keeper::CONTROLLERS;
+use lote_keeper::CONTROLLERS;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::io::ErrorKind;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Looks at the machine's users, and at how fast it finds them.
 
 use super::run_tool;
-use lote_shared::model::Person;
+use lote_types::model::Person;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -7,7 +7,7 @@ use lote_client::jobs::runs::Latest;
 use lote_client::{Client, part, path};
 use lote_shared::clock;
 use lote_shared::file_pattern::{Pattern, fits};
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, FileTimes, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

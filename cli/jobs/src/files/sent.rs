@@ -9,9 +9,7 @@ use anyhow::Context;
 use lote_api::retry::NewFiles;
 use lote_client::{Client, text};
 use lote_shared::clock;
-use lote_shared::spec::process::{
-    INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE,
-};
+use lote_types::spec::process::{INPUT_FILE as INPUT, SCRIPT_FILE as SCRIPT, SUMS_FILE, TREE_FILE};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shell_words::quote;

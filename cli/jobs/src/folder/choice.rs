@@ -5,8 +5,8 @@
 
 use lote_api::folder::{HostSight, Sights};
 use lote_api::submission::Submission;
-use lote_shared::model::{Demand, is_gpu_type};
-use lote_shared::protocol::folder::Sight;
+use lote_types::model::{Demand, is_gpu_type};
+use lote_types::protocol::folder::Sight;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bring {
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
     use Sight::{Closed, Missing, Other, Unknown};
     use lote_api::folder::HostSize;
-    use lote_shared::model::{HostKey, Resources};
+    use lote_types::model::{HostKey, Resources};
 
     const SAME: Sight = Sight::Same { inode: 1, is_owner: true };
 

@@ -5,7 +5,7 @@
 
 use super::{home, scan, shown};
 use lote_shared::folders::is_python_environment;
-use lote_shared::spec::folder::may_travel;
+use lote_types::spec::folder::may_travel;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Read;

@@ -3,7 +3,7 @@
 
 use lote_shared::clock;
 use lote_shared::folders::index::{BYTES_MAX, Content};
-use lote_shared::protocol::codec;
+use lote_types::protocol::codec;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Read};

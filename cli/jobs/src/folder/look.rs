@@ -8,7 +8,7 @@ use lote_client::person::{self, Person};
 use lote_client::refused::NO_ROUTE;
 use lote_client::{Client, code_of, outage};
 use lote_shared::machine;
-use lote_shared::protocol::folder::marker_name;
+use lote_types::protocol::folder::marker_name;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 

@@ -7,7 +7,7 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use lote_client::text;
 use lote_shared::folders::write_back::DRAFT_PREFIX;
 use lote_shared::folders::{PRIVATE, is_conflicts_folder};
-use lote_shared::protocol::folder::MARKER_PREFIX;
+use lote_types::protocol::folder::MARKER_PREFIX;
 use std::path::{Path, PathBuf};
 
 pub const IGNORE_FILE: &str = ".loteignore";

@@ -8,7 +8,7 @@ use indicatif::DecimalBytes;
 use lote_client::secrets;
 use lote_shared::folders::index::{ENTRIES_MAX, as_path};
 use lote_shared::folders::{PRIVATE, is_python_environment};
-use lote_shared::spec::folder::may_travel;
+use lote_types::spec::folder::may_travel;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io::ErrorKind;

@@ -11,7 +11,7 @@ use lote_api::folder::Sights;
 use lote_client::Client;
 use lote_shared::folders::is_python_environment;
 use lote_shared::folders::write_back::identity_of;
-use lote_shared::spec::folder::{SentTree, Snapshot, may_travel};
+use lote_types::spec::folder::{SentTree, Snapshot, may_travel};
 use std::path::{Path, PathBuf};
 
 pub struct Listed {

@@ -8,7 +8,7 @@ use lote_api::folder::{Sights, deleted_results_path};
 use lote_api::submission::Submission;
 use lote_client::person::Person;
 use lote_client::{Client, status_of};
-use lote_shared::spec::folder::Snapshot;
+use lote_types::spec::folder::Snapshot;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 

@@ -11,8 +11,8 @@ use lote_api::states::Reported;
 use lote_client::jobs::{details, why_it_waits};
 use lote_client::options::show;
 use lote_client::{Client, code_of, hints, part, refused};
-use lote_shared::model::JobState;
 use lote_terminal::output::Output;
+use lote_types::model::JobState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -100,7 +100,7 @@ async fn watch(client: &Client, job: &str, output: Output) -> anyhow::Result<Fol
                 println!("{}", failures::text(&groups));
                 let next = if groups
                     .iter()
-                    .all(|group| group.code == lote_shared::model::FailureInfo::SKIPPED)
+                    .all(|group| group.code == lote_types::model::FailureInfo::SKIPPED)
                 {
                     "tasks of an earlier job failed; `lote job retry` of the first job that failed \
                      runs those tasks and then these"

@@ -19,7 +19,7 @@ const SAY_WHY_AFTER: Duration = Duration::from_secs(3);
 /// Timeout of one long poll for events.
 const NEWS_WAIT_S: u32 = 20;
 /// How long a cancelled task may still write output.
-const LAST_WORDS: Duration = Duration::from_millis(lote_shared::spec::slurm::GRACE_MS + 5_000);
+const LAST_WORDS: Duration = Duration::from_millis(lote_types::spec::slurm::GRACE_MS + 5_000);
 /// Maximum number of tries for the final read of a completed task's output. The task's worker may
 /// be looking for a new leader.
 const LAST_READS_MAX: u32 = 100;

@@ -2,17 +2,11 @@
 
 use anyhow::{anyhow, ensure};
 use lote_client::{code_of, refused};
-use lote_shared::model::{JobId, TaskId, Timestamp};
-use lote_shared::spec::{Hold, IfNever, JobDependency, OtherJob, StartConditions, Until};
 use lote_terminal::output::cell;
+use lote_types::model::{JobId, TaskId, Timestamp};
+use lote_types::spec::{Hold, IfNever, JobDependency, OtherJob, StartConditions, Until};
 use std::convert::Infallible;
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use super::slurm::dependency::KINDS as SLURM_KINDS;
-
-#[doc(hidden)]
-pub use self::StartOptions as When;
 
 /// The cluster gives this code when a job cannot run because its dependency has failed.
 const REASON: &str = "JobDependencyFailed";

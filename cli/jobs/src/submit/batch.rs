@@ -7,15 +7,12 @@ use super::slurm::{JobRequest, JobSize};
 use lote_api::submission::{Notification, Submission};
 use lote_client::Client;
 use lote_client::options::ClientOptions;
-use lote_shared::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
-use lote_shared::spec::StartConditions;
-use lote_shared::spec::process::Limit;
-use lote_shared::spec::slurm::Order;
+use lote_types::model::{EnvironmentSetting, HostChoice, OutputTo, WarnBefore};
+use lote_types::spec::StartConditions;
+use lote_types::spec::process::Limit;
+use lote_types::spec::slurm::Order;
 use std::path::PathBuf;
 use std::sync::OnceLock;
-
-#[doc(hidden)]
-pub use self::SlurmSettings as Batch;
 
 /// The variable that names the folder with a cluster's settings.
 const CLUSTER: &str = "LOTE_DATA_DIR";

@@ -2,7 +2,7 @@
 //! before any value is filled in. Pure.
 
 use anyhow::ensure;
-use lote_shared::typed::lists::placeholders;
+use lote_types::typed::lists::placeholders;
 
 /// The endings that select a part of a path. The empty one is first, because a name may itself end
 /// in a dot.

@@ -4,11 +4,11 @@ use super::resume::ResumedJob;
 use super::{Submit, TaskSet};
 use lote_api::submission::Tasks;
 use lote_client::options::{client, show};
-use lote_shared::model::OutputTo;
-use lote_shared::spec::process::SCRIPT_FILE;
-use lote_shared::typed::lists::fill_plain;
-use lote_shared::typed::shell;
 use lote_terminal::output::Output;
+use lote_types::model::OutputTo;
+use lote_types::spec::process::SCRIPT_FILE;
+use lote_types::typed::lists::fill_plain;
+use lote_types::typed::shell;
 use serde_json::json;
 use std::process::ExitCode;
 

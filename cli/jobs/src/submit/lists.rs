@@ -6,8 +6,8 @@ use super::table::{self, Header, Sheet};
 use anyhow::{Context, ensure};
 use lote_api::sizes::{LIST_FILE_BYTES_MAX, LIST_TASKS_MAX};
 use lote_client::text;
-pub use lote_shared::typed::lists::List;
 use lote_terminal::output::one_line;
+pub use lote_types::typed::lists::List;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -198,7 +198,7 @@ fn linked(entries: Vec<Vec<String>>, source: Vec<String>) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::typed::lists::Entry;
+    use lote_types::typed::lists::Entry;
 
     fn all(line: &str) -> Vec<String> {
         let command: Vec<String> = line.split(' ').map(str::to_owned).collect();

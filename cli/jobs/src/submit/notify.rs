@@ -3,10 +3,10 @@
 
 use anyhow::{Context, ensure};
 use lote_api::submission::Notification;
-use lote_shared::model::EnvironmentSetting;
+use lote_types::model::EnvironmentSetting;
 
 /// This metadata item of a notification job names the job that it reports on.
-pub use lote_shared::model::NOTIFY_METADATA as METADATA;
+pub use lote_types::model::NOTIFY_METADATA as METADATA;
 /// This variable can replace `--notify`. A chat's webhook URL is a secret, and every user of a
 /// machine can read arguments.
 pub const VARIABLE: &str = "LOTE_NOTIFY";

@@ -5,13 +5,10 @@ use anyhow::{Context, bail, ensure};
 use lote_api::submission::Tasks;
 use lote_client::Client;
 use lote_client::person::Person;
-use lote_shared::model::{OutputTo, WarnBefore, signal_number};
-use lote_shared::typed::patterns;
+use lote_types::model::{OutputTo, WarnBefore, signal_number};
+use lote_types::typed::patterns;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use self::{OutputOptions as Streams, PatternValues as Names, WarningSignal as Warning};
 
 /// The default lead time of `--signal`, as in Slurm.
 const SECONDS: u32 = 60;

@@ -7,7 +7,7 @@ use lote_api::pools::{PATH, PoolView};
 use lote_api::status::Host;
 use lote_client::person::Person;
 use lote_client::{Client, code_of, data_dir, members, personal};
-use lote_shared::model::pool::FIRST_POOL as FIRST;
+use lote_types::model::pool::FIRST_POOL as FIRST;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;

@@ -11,10 +11,10 @@ use anyhow::{Context, ensure};
 use lote_api::submission::{Submission, Tasks};
 use lote_client::person::Person;
 use lote_client::{Client, part, personal};
-use lote_shared::model::EnvironmentSetting;
-use lote_shared::spec::process::{FUNCTION_PREFIX, Process};
-use lote_terminal::duration::Seconds;
 use lote_terminal::output::cell;
+use lote_types::model::EnvironmentSetting;
+use lote_types::spec::process::{FUNCTION_PREFIX, Process};
+use lote_types::typed::duration::Seconds;
 use serde_json::{Value, json};
 
 /// Where tasks run, and as whom.

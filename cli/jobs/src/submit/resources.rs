@@ -1,12 +1,9 @@
 //! The options with which tasks request cores, memory, GPUs, hosts and shared limits.
 
 use lote_api::needs::GpuRequest;
-use lote_shared::model::{Demand, HostChoice, Ranks, Resources};
-pub use lote_shared::typed::Memory;
+use lote_types::model::{Demand, HostChoice, Ranks, Resources};
+pub use lote_types::typed::Memory;
 use std::str::FromStr;
-
-#[doc(hidden)]
-pub use self::{MemoryGrowth as Growth, ResourceOptions as Wants};
 
 /// The factor of `--retry-memory`: `x2` or `2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,10 +7,10 @@ use lote_api::submission::{NextRun, Resume, Submission, Tasks};
 use lote_api::tasks::{TaskRow, TaskStatus};
 use lote_client::jobs::runs;
 use lote_client::{Client, code_of, part};
-use lote_shared::spec::process::SCRIPT_FILE;
-use lote_shared::typed::lists::{Entry, fill_plain};
-use lote_shared::typed::numbers::Range;
-use lote_shared::typed::shell;
+use lote_types::spec::process::SCRIPT_FILE;
+use lote_types::typed::lists::{Entry, fill_plain};
+use lote_types::typed::numbers::Range;
+use lote_types::typed::shell;
 use std::collections::{BTreeMap, VecDeque};
 
 /// An additional run of an existing job.

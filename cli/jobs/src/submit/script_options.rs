@@ -13,8 +13,8 @@ use super::slurm::{
 use anyhow::bail;
 use lote_client::text;
 use lote_shared::clock;
-use lote_shared::spec::slurm::Order;
-use lote_shared::spec::{Hold, OtherJob, StartConditions};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::{Hold, OtherJob, StartConditions};
 use std::fs::File;
 use std::io::Read;
 
@@ -247,8 +247,8 @@ fn with_equivalents(ignored: &[Directive]) -> String {
 mod tests {
     use super::*;
     use clap::Parser;
-    use lote_shared::typed::duration::Seconds;
-    use lote_shared::typed::numbers::Numbers;
+    use lote_types::typed::duration::Seconds;
+    use lote_types::typed::numbers::Numbers;
 
     #[derive(Debug, Parser)]
     struct Typed {

@@ -7,8 +7,9 @@ use super::Submit;
 use super::prepare::Destination;
 use super::script_options::{ScriptKind, SubmittedScript};
 use super::slurm::ArrayRequest;
-use lote_shared::spec::slurm::Order;
-use lote_shared::spec::slurm::variables::{self, JobFacts};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::variables;
+use lote_types::spec::slurm::variables::JobFacts;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it

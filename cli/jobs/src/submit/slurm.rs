@@ -18,8 +18,6 @@ pub mod rare;
 mod request;
 mod size;
 
-#[doc(hidden)]
-pub use directives::Directives as Lines;
 pub use directives::{Directive, Directives, directives, foreign_directive};
 pub use options::OPTIONS;
 pub use request::{ArrayRequest, JobRequest, RequestDefaults};

@@ -8,9 +8,9 @@ use super::Submit;
 use super::column_names::{braced, is_built_in, looks_like_name, used_columns};
 use super::task_set::Sweep;
 use anyhow::ensure;
-use lote_shared::model::OutputTo;
-use lote_shared::typed::lists::{fill, fill_path, fill_plain};
-use lote_shared::typed::script::ShellLine;
+use lote_types::model::OutputTo;
+use lote_types::typed::lists::{fill, fill_path, fill_plain};
+use lote_types::typed::script::ShellLine;
 use std::collections::BTreeSet;
 
 const SHELLS: [&str; 5] = ["bash", "dash", "ksh", "sh", "zsh"];

@@ -6,7 +6,7 @@ mod sheet;
 pub(super) use sheet::Sheet;
 
 use anyhow::{Context, bail, ensure};
-use lote_shared::typed::lists::{List, placeholders};
+use lote_types::typed::lists::{List, placeholders};
 
 /// The separators that errors suggest, each as it is typed.
 const SEPARATORS: [(&str, &str); 5] =

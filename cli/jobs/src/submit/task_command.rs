@@ -6,8 +6,8 @@ use crate::files::Files;
 use crate::files::collect::is_wanted;
 use crate::script::script;
 use lote_client::text;
-use lote_shared::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
-use lote_shared::typed::shell;
+use lote_types::spec::process::{INPUT_FILE, Process, SCRIPT_FILE, Start};
+use lote_types::typed::shell;
 use std::path::{Component, Path};
 
 /// Maximum total size of the files that are sent just because the command line names them. Larger

@@ -6,10 +6,10 @@ use super::{Submit, column_names, sweep_checks};
 use anyhow::{bail, ensure};
 use clap::Args;
 use lote_api::submission::Tasks;
-use lote_shared::model::OutputTo;
-use lote_shared::typed::lists::{Entry, fill_path, placeholders};
-use lote_shared::typed::script::ShellLine;
 use lote_terminal::output::one_line;
+use lote_types::model::OutputTo;
+use lote_types::typed::lists::{Entry, fill_path, placeholders};
+use lote_types::typed::script::ShellLine;
 
 /// The tasks of a job, and the command that they share.
 pub(super) struct TaskSet {

@@ -9,7 +9,7 @@
 use crate::temporary::end_keeper;
 use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
-use lote_shared::model::MemberRole;
+use lote_types::model::MemberRole;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process};
 use std::fmt;
 use std::fs::{self, File};

@@ -8,7 +8,7 @@ use lote_api::azure_pool;
 use lote_client::Client;
 use lote_coordinator::auth::blob::sas::{self, ContainerSas};
 use lote_shared::clock;
-use lote_shared::model::application::{APPLICATIONS, blob_name};
+use lote_types::model::application::{APPLICATIONS, blob_name};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! The names and places of an installation. The units are those of `deploy/`, which the packages
 //! ship too.
 
-use lote_shared::model::MemberRole;
+use lote_types::model::MemberRole;
 use std::path::{Path, PathBuf};
 
 pub const USER: &str = "lote";

@@ -8,7 +8,7 @@ use super::survey::{Installation, MemberProcess, MemberSurvey, SlurmCommands, Su
 use super::variables::{self, Variables};
 use anyhow::ensure;
 use lote_coordinator::join::token::Token;
-use lote_shared::model::MemberRole;
+use lote_types::model::MemberRole;
 use std::fmt;
 use std::path::PathBuf;
 

@@ -3,8 +3,8 @@
 
 use super::sacct::Columns;
 use anyhow::{Context, bail, ensure};
-use lote_coordinator::scheduling::replay::LoggedJob;
-use lote_shared::model::Resources;
+use lote_core::scheduling::replay::LoggedJob;
+use lote_types::model::Resources;
 
 /// The maximum time value in a log: a hundred years. A larger number is a mistake, and replaying it
 /// would never end.

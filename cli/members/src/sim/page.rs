@@ -2,7 +2,7 @@
 //! the tables with bars.
 
 use super::summary::{Figures, HEADINGS, Ran, Summary, USERS_SHOWN};
-use lote_shared::words::duration;
+use lote_types::words::duration;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// The number of columns of a chart.

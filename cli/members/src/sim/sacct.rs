@@ -2,10 +2,10 @@
 
 use super::log::TIME_MAX_S;
 use anyhow::{Context, ensure};
-use lote_coordinator::scheduling::replay::LoggedJob;
-use lote_shared::model::{Resources, Timestamp};
-use lote_shared::typed::Memory;
-use lote_shared::typed::duration::slurm_seconds as seconds;
+use lote_core::scheduling::replay::LoggedJob;
+use lote_types::model::{Resources, Timestamp};
+use lote_types::typed::Memory;
+use lote_types::typed::duration::slurm_seconds as seconds;
 
 // The names of the columns that can hold each fact, best first.
 const ID: &[&str] = &["JobID", "JobIDRaw"];

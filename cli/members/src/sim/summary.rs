@@ -1,10 +1,10 @@
 //! The figures of a replay: waits, slowdown and utilisation, overall, by size of job and by user.
 
-use lote_coordinator::scheduling::replay::{LeftOut, LoggedJob, ReplayedJob};
-use lote_coordinator::state::INSTANCES_MAX;
-use lote_shared::model::Resources;
-use lote_shared::words::duration;
+use lote_core::scheduling::replay::{LeftOut, LoggedJob, ReplayedJob};
+use lote_core::state::INSTANCES_MAX;
 use lote_terminal::output::{self, Column, plain};
+use lote_types::model::Resources;
+use lote_types::words::duration;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use super::{infinite, joined, limit, number, optional, plain_time, text, time};
 use crate::node::{SlurmNode, Tally};
 use crate::{VERSION, hostlist};
 use lote_api::partitions::{Host, Partition};
-use lote_shared::model::PoolState;
+use lote_types::model::PoolState;
 use serde_json::{Value, json};
 
 pub fn node(host: &Host, partitions: &[&str]) -> Value {

@@ -2,8 +2,6 @@
 
 use super::{COMMAND, Script, dependency_problem, failed, refused};
 use crate::call::{self, End};
-use crate::order::Order;
-use crate::order::mail::Event;
 use crate::{elements, machines, user};
 use lote_api::partitions::{Partition, Partitions};
 use lote_client::Client;
@@ -13,8 +11,10 @@ use lote_jobs::submit::resources::ResourceOptions;
 use lote_jobs::submit::slurm::dependency::{InvalidDependency, JobNaming};
 use lote_jobs::submit::slurm::{Directives, JobRequest, JobSize, RequestDefaults};
 use lote_shared::clock;
-use lote_shared::model::{OutputTo, PoolState, Ranks, is_qos_among};
 use lote_steps::layout::Distribution;
+use lote_types::model::{OutputTo, PoolState, Ranks, is_qos_among};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::mail::Event;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! Tests of the jobs that the options of `sbatch` describe.
 
 use super::*;
-use crate::order::{Array, Order};
 use lote_jobs::submit::Submit;
-use lote_shared::model::OutputTo;
+use lote_types::model::OutputTo;
+use lote_types::spec::slurm::{Array, Order};
 
 /// Builds the job's options from a command line, a script and variables.
 fn ordered(

@@ -7,7 +7,7 @@ use crate::times::{self, Clock};
 use crate::{VERSION, hostlist, json, machines};
 use lote_api::partitions::{Host, Partition};
 use lote_client::options::ClientOptions;
-use lote_shared::model::PoolState;
+use lote_types::model::PoolState;
 
 pub async fn show_partitions(wanted: Option<String>, form: Form) -> Result<String, End> {
     let mut partitions = machines::ask(&connect().await?).await?.partitions;

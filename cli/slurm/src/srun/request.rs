@@ -2,11 +2,11 @@
 
 use crate::call::Call;
 use lote_jobs::submit::slurm::{export, gpus, node_range};
-use lote_shared::typed::duration::slurm_seconds;
-use lote_shared::typed::hostlist;
 use lote_steps::course::EndingRules;
 use lote_steps::layout::{GpuBinding, GpuDemand, StepDemand};
 use lote_steps::request::{StepRequest, StreamTarget};
+use lote_types::typed::duration::slurm_seconds;
+use lote_types::typed::hostlist;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;

@@ -7,13 +7,13 @@ use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::native::submission::files;
 use lote_coordinator::api::native::submission::specs::{ENTRY, INDEX};
 use lote_coordinator::auth::rights::Right;
-use lote_coordinator::state::{Cluster, JobRecord};
-use lote_shared::model::{
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{
     ElevationLevel, EnvironmentSetting, JobId, TaskConstraints, TaskKey, UserIdentity, WarnBefore,
 };
-use lote_shared::spec::{JobSpec, TaskSpec};
-use lote_shared::typed::lists::List;
-use lote_shared::typed::shell;
+use lote_types::spec::{JobSpec, TaskSpec};
+use lote_types::typed::lists::List;
+use lote_types::typed::shell;
 use std::sync::Arc;
 
 /// Maximum number of individual tasks in a job that is copied.
@@ -293,7 +293,7 @@ mod tests {
     use super::*;
     use lote_coordinator::api::native::submission::specs::Specs;
     use lote_coordinator::auth::rights::Who;
-    use lote_shared::spec::process::Process;
+    use lote_types::spec::process::Process;
 
     fn form(line: &str, many: Many) -> NewJob {
         NewJob {

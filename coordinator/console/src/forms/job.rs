@@ -10,11 +10,11 @@ use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::results;
 use lote_coordinator::api::native::submission::{self, specs::ENTRY};
 use lote_coordinator::auth::rights::Right;
-use lote_shared::model::file::FILES_PREFIX;
-use lote_shared::model::{Demand, JobId, Resources};
-use lote_shared::typed::duration::Seconds;
-use lote_shared::typed::numbers::Numbers;
-use lote_shared::typed::{Memory, script, shell};
+use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::{Demand, JobId, Resources};
+use lote_types::typed::duration::Seconds;
+use lote_types::typed::numbers::Numbers;
+use lote_types::typed::{Memory, script, shell};
 use maud::{Markup, html};
 
 const CONTAINERS_SHOWN: usize = 200;

@@ -3,13 +3,13 @@
 
 use lote_api::submission::{Store, Submission, Tasks};
 use lote_coordinator::api::blob::reserved::RESULTS;
-use lote_shared::model::file::FILES_PREFIX;
-use lote_shared::model::{Demand, EnvironmentSetting, JobId};
-use lote_shared::spec::process::Process;
-use lote_shared::typed::duration::Seconds;
-use lote_shared::typed::lists::List;
-use lote_shared::typed::numbers::Numbers;
-use lote_shared::typed::shell;
+use lote_types::model::file::FILES_PREFIX;
+use lote_types::model::{Demand, EnvironmentSetting, JobId};
+use lote_types::spec::process::Process;
+use lote_types::typed::duration::Seconds;
+use lote_types::typed::lists::List;
+use lote_types::typed::numbers::Numbers;
+use lote_types::typed::shell;
 
 /// Maximum number of tasks that are created individually.
 const FEW_MAX: u64 = 100_000;

@@ -6,8 +6,8 @@ use crate::address::link;
 use lote_api::azure_pool;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::batch::operations::Operation;
-use lote_coordinator::scheduling::GIVES_WAY;
-use lote_shared::typed::shell;
+use lote_core::scheduling::GIVES_WAY;
+use lote_types::typed::shell;
 use maud::{Markup, html};
 use serde_json::json;
 

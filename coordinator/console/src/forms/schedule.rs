@@ -7,9 +7,9 @@ use lote_api::schedule::{ScheduleSubmission, ScheduleTimes};
 use lote_api::submission::Submission;
 use lote_coordinator::api::batch::errors::Error;
 use lote_coordinator::api::native::submission::schedule;
-use lote_shared::model::Timestamp;
-use lote_shared::typed::duration::Seconds;
-use lote_shared::typed::{moment, shell};
+use lote_types::model::Timestamp;
+use lote_types::typed::duration::Seconds;
+use lote_types::typed::{moment, shell};
 use maud::{Markup, html};
 
 /// The fields for times, each with its option of `lote schedule create`.

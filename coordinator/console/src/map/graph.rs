@@ -4,8 +4,8 @@
 use super::super::Console;
 use super::super::words::{Kind, count};
 use super::Walk;
-use lote_coordinator::state::{Cluster, TaskRecord};
-use lote_shared::model::{JobKey, TaskId, TaskTies};
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{JobKey, TaskId, TaskTies};
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 use super::super::Console;
 use super::super::words::Kind;
 use super::Walk;
-use lote_coordinator::state::{Cluster, TaskRecord};
-use lote_shared::model::{JobKey, TaskId};
+use lote_core::state::{Cluster, TaskRecord};
+use lote_types::model::{JobKey, TaskId};
 use std::fmt::Write;
 
 /// Maximum number of id ranges that are sent. The grid identifies later tasks only by their

@@ -3,9 +3,9 @@
 use super::super::words::{Kind, count, counted};
 use super::super::{Console, PageRequest, inputs};
 use super::Walk;
-use lote_coordinator::state::TaskRecord;
-use lote_shared::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};
-use lote_shared::words::duration;
+use lote_core::state::TaskRecord;
+use lote_types::model::{JobKey, NodeKey, TaskId, TaskKey, Timestamp};
+use lote_types::words::duration;
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

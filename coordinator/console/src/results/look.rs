@@ -8,7 +8,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use lote_shared::words::size;
+use lote_types::words::size;
 use maud::{Markup, html};
 use std::io;
 

@@ -7,8 +7,8 @@
 use crate::address::link;
 use crate::usage::chart::{COLORS, Who, amount, color};
 use crate::words::{counted, moment, planned, state};
-use lote_shared::model::Timestamp;
-use lote_shared::words::{age, duration};
+use lote_types::model::Timestamp;
+use lote_types::words::{age, duration};
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Renders each user's usage over time as a stacked area chart and as tables. Does no I/O.
 
 use super::super::words::{count, moment};
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

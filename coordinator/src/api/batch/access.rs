@@ -7,11 +7,11 @@ use super::json::Select;
 use super::operations::{Operation, Owned};
 use super::{BatchApi, Caller};
 use crate::auth::rights::{Right, Thing, Who, may, refusal};
-use crate::state::Cluster;
-use crate::state::access::Rights;
-use crate::state::people::SHARE;
-use lote_shared::model::{AccountId, JobId, Owner, ScheduleId};
-use lote_shared::spec::JobSpec;
+use lote_core::state::Cluster;
+use lote_core::state::access::Rights;
+use lote_core::state::people::SHARE;
+use lote_types::model::{AccountId, JobId, Owner, ScheduleId};
+use lote_types::spec::JobSpec;
 
 /// The properties of a job or schedule that access checks use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

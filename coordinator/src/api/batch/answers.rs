@@ -15,11 +15,11 @@ use super::identity;
 use super::json::Object;
 pub(crate) use super::json::name_value;
 use super::requests::container::shown;
-use lote_shared::model::{
+use lote_types::model::{
     AutoUserScope, Container, ElevationLevel, EnvironmentSetting, FailureCategory, FailureInfo,
     MetadataItem, PackageReference, ResourceFile, ResourceSource, TaskResult, UserIdentity,
 };
-use lote_shared::spec::StartTask;
+use lote_types::spec::StartTask;
 
 fn metadata(object: &mut Object, items: &[MetadataItem]) {
     object.list("metadata", items, |object, item| {

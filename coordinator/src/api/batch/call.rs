@@ -8,11 +8,11 @@ use super::json::Select;
 use crate::api::odata::{Field, Filter, page};
 use crate::auth::query_pairs;
 use crate::auth::rights::Who;
-use crate::state::reply::Version;
-use crate::state::{Action, Cluster, Condition, Outcome};
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
-use lote_shared::model::{AccountId, Timestamp};
+use lote_core::state::reply::Version;
+use lote_core::state::{Action, Cluster, Condition, Outcome};
+use lote_types::model::{AccountId, Timestamp};
 
 /// Supported API versions (`batch-wire.md` §1). They differ only in the shape of their messages, so
 /// one superset serves them all.

@@ -2,8 +2,8 @@
 
 use super::json::Object;
 use crate::engine::Unavailable;
-use crate::state::{Refusal, RefusalCode};
-use lote_shared::model::Timestamp;
+use lote_core::state::{Refusal, RefusalCode};
+use lote_types::model::Timestamp;
 
 pub use lote_api::errors::Code;
 

@@ -1,7 +1,7 @@
 //! Writes response JSON directly into a buffer, without an intermediate tree. Omits absent values
 //! and empty lists, and applies `$select` while it writes.
 
-use lote_shared::model::{Span, Timestamp};
+use lote_types::model::{Span, Timestamp};
 
 /// The top-level properties that a client selected. An `Option<Select>` of `None` selects all
 /// properties.

@@ -10,16 +10,16 @@ use super::views::{
 };
 use crate::api::odata::{Filter, Value};
 use crate::engine::{Engine, Turn};
-use crate::state::{
+use lote_core::state::{
     ApplicationRecord, ChorePlace, ChoreRecord, Cluster, JobRecord, NodeRecord, PoolRecord,
     ScheduleRecord, SubtaskRecord, TaskRecord, Times,
 };
-use lote_shared::model::{
+use lote_types::model::{
     AccountId, ApplicationId, AttemptRef, JobId, JobKey, NodeKey, PoolId, PoolKey, ScheduleId,
     ScheduleKey, TaskId, Timestamp, Usage,
 };
-use lote_shared::protocol::files::LOGINS_LABEL;
-use lote_shared::versions::host::is_first_release;
+use lote_types::protocol::files::LOGINS_LABEL;
+use lote_types::versions::host::is_first_release;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

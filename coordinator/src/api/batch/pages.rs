@@ -11,7 +11,6 @@ use crate::api::native;
 use crate::audit;
 use crate::auth::percent_decode;
 use crate::auth::rights::{Right, Thing, Who};
-use crate::state::access::Rights;
 use actix_web::body::MessageBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::error::InternalError;
@@ -21,7 +20,8 @@ use actix_web::{
     FromRequest, Handler, HttpMessage, HttpRequest, Responder, Route, dev, guard, web,
 };
 use futures::future::{LocalBoxFuture, Ready, ready};
-use lote_shared::model::Timestamp;
+use lote_core::state::access::Rights;
+use lote_types::model::Timestamp;
 
 /// Who may call a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

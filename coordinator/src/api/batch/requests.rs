@@ -22,7 +22,7 @@ mod unread;
 
 use super::errors::{Code, Error};
 use super::schema::schema;
-use lote_shared::model::{Others, Span, Timestamp};
+use lote_types::model::{Others, Span, Timestamp};
 use serde_json::{Map, Value};
 
 /// Parses a required body.

@@ -3,14 +3,14 @@
 
 use super::errors::Error;
 use super::json::Select;
-use crate::state::reply::Version;
 use actix_web::body::SizedStream;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use lote_shared::model::Timestamp;
+use lote_core::state::reply::Version;
+use lote_types::model::Timestamp;
 
 const JSON: &str = "application/json; odata=minimalmetadata";
 

@@ -22,8 +22,8 @@ use super::response::{Answer, row};
 use super::views::Stats;
 use crate::api::odata::{Field, Kind, Operators, page};
 use crate::clock;
-use crate::state::command::NodeChange;
-use crate::state::{Cluster, Outcome};
+use lote_core::state::command::NodeChange;
+use lote_core::state::{Cluster, Outcome};
 use std::time::Duration;
 
 /// Maximum number of items in a page.

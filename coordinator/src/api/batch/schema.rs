@@ -8,7 +8,7 @@
 //! too.
 
 use super::errors::{Code, Error};
-use lote_shared::model::{Span, Timestamp};
+use lote_types::model::{Span, Timestamp};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

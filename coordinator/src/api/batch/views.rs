@@ -1,13 +1,13 @@
 //! Copies of records from which responses are built. They are copied under the read lock and
 //! serialised after it is released.
 
-use crate::state::autoscale::ScalingRecord;
-use crate::state::{
+use lote_core::state::autoscale::ScalingRecord;
+use lote_core::state::{
     ChoreRecord, JobRecord, NodeRecord, PoolRecord, ScheduleRecord, SubtaskRecord, TaskRecord,
     Times,
 };
-use lote_shared::model::{JobId, NodeKey, PoolId, TaskId, TaskState, TaskTies, Timestamp, Usage};
-use lote_shared::spec::{PoolSpec, TaskSpec};
+use lote_types::model::{JobId, NodeKey, PoolId, TaskId, TaskState, TaskTies, Timestamp, Usage};
+use lote_types::spec::{PoolSpec, TaskSpec};
 use std::sync::Arc;
 
 /// How long tasks took, and how they ended.

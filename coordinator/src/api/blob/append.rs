@@ -11,9 +11,9 @@ use super::copy;
 use super::error::{Code, Error};
 use super::respond;
 use super::sums::Sums;
-use crate::state::blobs::{BlobAction, BlobExtra};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use lote_core::state::blobs::{BlobAction, BlobExtra};
 use lote_shared::chunks::Manifest;
 use lote_shared::chunks::compose::{Part, compose};
 

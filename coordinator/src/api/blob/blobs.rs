@@ -9,16 +9,16 @@ use super::respond::{self, BlobFacts};
 use super::structured::{self, Encoder};
 use super::sums::{SumKinds, Sums};
 use crate::data::address::is_blob_name;
-use crate::state::blobs::{BlobAction, Headers, Metadata};
-use crate::state::reply::Version;
-use crate::state::{Condition, Outcome, RefusalCode, Unmet};
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use actix_web::http::StatusCode;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use lote_core::state::blobs::{BlobAction, Headers, Metadata};
+use lote_core::state::reply::Version;
+use lote_core::state::{Condition, Outcome, RefusalCode, Unmet};
 use lote_shared::chunks::{Manifest, read};
-use lote_shared::model::AccountId;
+use lote_types::model::AccountId;
 use std::ops::Range;
 
 /// Largest body of Put Blob: 5 000 MiB.

@@ -14,17 +14,17 @@ use super::error::{Code, Error};
 use super::respond;
 use super::sums::{SumKinds, Sums};
 use super::xml::{self, Source};
-use crate::state::blobs::{BlobAction, Composed, Headers, Metadata};
-use crate::state::reply::Version;
-use crate::state::{Condition, RefusalCode};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_core::state::blobs::{BlobAction, Composed, Headers, Metadata};
+use lote_core::state::reply::Version;
+use lote_core::state::{Condition, RefusalCode};
 use lote_shared::chunks::compose::{Part, compose};
 use lote_shared::chunks::{ChunkStore, FileWriter, Manifest, read};
-use lote_shared::model::AccountId;
-use lote_shared::protocol::codec;
+use lote_types::model::AccountId;
+use lote_types::protocol::codec;
 use std::collections::BTreeMap;
 
 /// Largest block: 4 000 MiB.

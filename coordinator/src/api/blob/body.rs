@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::stream::LocalBoxStream;
 use futures::{Stream, StreamExt};
 use lote_shared::chunks::{CHUNK, Manifest, Upload};
-use lote_shared::model::AccountId;
+use lote_types::model::AccountId;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;

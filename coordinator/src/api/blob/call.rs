@@ -14,16 +14,16 @@ use crate::auth::query_pairs;
 use crate::auth::rights::Right;
 use crate::data::backend::AccountAccess;
 use crate::data::{address, container_rights};
-use crate::state::audit::Agent;
-use crate::state::blobs::{BlobAction, Headers, Metadata};
-use crate::state::reply::Version;
-use crate::state::{Condition, Outcome, Refusal, RefusalCode, Reply};
 use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_shared::model::Owner;
-use lote_shared::model::Timestamp;
+use lote_core::state::audit::Agent;
+use lote_core::state::blobs::{BlobAction, Headers, Metadata};
+use lote_core::state::reply::Version;
+use lote_core::state::{Condition, Outcome, Refusal, RefusalCode, Reply};
+use lote_types::model::Owner;
+use lote_types::model::Timestamp;
 use std::net::IpAddr;
 
 /// Maximum total length of metadata names and values.

@@ -8,14 +8,14 @@ use super::respond::{self, BlobFacts};
 use super::xml::{self, ContainerEntry, ListQuery};
 use crate::auth::rights::Right;
 use crate::data::container_rights;
-use crate::state::Outcome;
-use crate::state::blobs::owners;
-use crate::state::blobs::{BlobAction, Container, Item};
-use crate::state::reply::Version;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lote_core::state::Outcome;
+use lote_core::state::blobs::owners;
+use lote_core::state::blobs::{BlobAction, Container, Item};
+use lote_core::state::reply::Version;
 
 /// Maximum number of entries per page.
 const PAGE_MAX: usize = 5_000;

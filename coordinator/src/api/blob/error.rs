@@ -4,9 +4,9 @@ use super::named::Unnamed;
 use crate::auth::blob::Denied;
 use crate::data::storage;
 use crate::engine::Unavailable;
-use crate::state::blobs::leases::LeaseCode;
-use crate::state::{Refusal, RefusalCode};
 use actix_web::http::StatusCode;
+use lote_core::state::blobs::leases::LeaseCode;
+use lote_core::state::{Refusal, RefusalCode};
 use lote_shared::chunks;
 
 /// An error response.

@@ -10,11 +10,11 @@ use super::containers::xml_body;
 use super::error::{Code, Error};
 use super::{respond, xml};
 use crate::auth::percent_decode;
-use crate::state::blobs::{BlobAction, Metadata};
-use crate::state::{ClusterVersion, Condition, Outcome};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use lote_shared::model::Timestamp;
+use lote_core::state::blobs::{BlobAction, Metadata};
+use lote_core::state::{ClusterVersion, Condition, Outcome};
+use lote_types::model::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeSet;
 

@@ -4,12 +4,13 @@ use super::call::Call;
 use super::error::{Code, Error};
 use super::respond;
 use crate::clock;
-use crate::state::blobs::leases::{self, Lease, LeaseChange, LeaseState, Leased};
-use crate::state::blobs::{Blob, BlobAction};
-use crate::state::{Outcome, Refusal, RefusalCode};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
+use lote_core::state::blobs::leases;
+use lote_core::state::blobs::leases::{Lease, LeaseChange, LeaseState, Leased};
+use lote_core::state::blobs::{Blob, BlobAction};
+use lote_core::state::{Outcome, Refusal, RefusalCode};
 use uuid::Uuid;
 
 /// The allowed durations of a finite lease.

@@ -6,9 +6,9 @@ use crate::auth::blob::{self as auth, Access, Denied, Level};
 use crate::data::address::{self, Address, Hints};
 use crate::data::backend::AccountAccess;
 use crate::engine::Unavailable;
-use crate::state::access::Rights;
-use crate::state::audit::Agent;
-use lote_shared::model::Owner;
+use lote_core::state::access::Rights;
+use lote_core::state::audit::Agent;
+use lote_types::model::Owner;
 
 /// The account and the resource in it that a request addresses.
 pub struct Named {

@@ -6,7 +6,7 @@ use crate::auth::blob::{Access, Denied};
 use crate::auth::rights::{Right, Thing, Who, refusal};
 use crate::data::container_rights::allows;
 use crate::engine::Unavailable;
-use lote_shared::model::{AccountId, Owner};
+use lote_types::model::{AccountId, Owner};
 
 /// Returns the name of an implicit access policy that all containers of `owner` have. A signature
 /// with this policy stops working if another owner recreates the container.

@@ -5,9 +5,9 @@ use super::call::Call;
 use super::containers::{answer, find, xml_body};
 use super::error::{Code, Error};
 use super::{respond, xml};
-use crate::state::blobs::{AccessPolicy, BlobAction};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use lote_core::state::blobs::{AccessPolicy, BlobAction};
 use std::collections::BTreeSet;
 
 /// Maximum number of policies per container.

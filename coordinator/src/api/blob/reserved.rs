@@ -3,10 +3,10 @@
 //! Lote writes to these containers by default, so a person who owned one would get other users'
 //! files.
 
-pub use crate::state::blobs::owners::SNAPSHOTS;
-use lote_shared::model::file::FILES_PREFIX;
+pub use lote_core::state::blobs::owners::SNAPSHOTS;
+use lote_types::model::file::FILES_PREFIX;
 
-pub use lote_shared::model::application::APPLICATIONS;
+pub use lote_types::model::application::APPLICATIONS;
 
 const PREFIX: &str = "lote-";
 /// Where the account's results are stored by default.

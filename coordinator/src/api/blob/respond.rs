@@ -5,15 +5,15 @@ use super::labels::Labels;
 use super::{lease, xml};
 use crate::auth::blob::query_pairs_literal;
 use crate::auth::blob::sas::Overrides;
-use crate::state::blobs::leases::Lease;
-use crate::state::blobs::{Blob, Copied, Metadata};
-use crate::state::reply::Version;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_shared::model::Timestamp;
+use lote_core::state::blobs::leases::Lease;
+use lote_core::state::blobs::{Blob, Copied, Metadata};
+use lote_core::state::reply::Version;
+use lote_types::model::Timestamp;
 
 pub const DEFAULT_TYPE: &str = "application/octet-stream";
 pub const DEFAULT_TIER: &str = "Hot";
@@ -134,7 +134,7 @@ pub struct BlobFacts {
     pub created: Timestamp,
     pub version: Version,
     pub length: u64,
-    pub headers: crate::state::blobs::Headers,
+    pub headers: lote_core::state::blobs::Headers,
     pub metadata: Metadata,
     pub labels: Labels,
     /// The number of blocks, if this is an append blob.

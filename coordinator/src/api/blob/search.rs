@@ -9,10 +9,10 @@ use super::xml;
 use crate::auth::rights::Right;
 use crate::data::container_rights;
 use crate::engine::Turn;
-use crate::state::blobs::{Blob, Container};
 use actix_web::HttpResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lote_core::state::blobs::{Blob, Container};
 
 /// A matching blob, with the tags that the search refers to.
 pub struct TaggedBlob {

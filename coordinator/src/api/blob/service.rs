@@ -5,8 +5,8 @@ use super::body::Body;
 use super::call::Call;
 use super::containers::xml_body;
 use super::error::{Code, Error};
-use crate::state::blobs::BlobAction;
 use actix_web::HttpResponse;
+use lote_core::state::blobs::BlobAction;
 use quick_xml::se::to_string_with_root;
 use serde::{Deserialize, Serialize};
 

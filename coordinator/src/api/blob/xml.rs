@@ -2,12 +2,12 @@
 
 use super::error::{Code, Error};
 use super::lease;
-use crate::state::blobs::AccessPolicy;
-use crate::state::blobs::leases::Lease;
-use crate::state::reply::Version;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use lote_shared::model::Timestamp;
+use lote_core::state::blobs::AccessPolicy;
+use lote_core::state::blobs::leases::Lease;
+use lote_core::state::reply::Version;
+use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::events::{BytesDecl, BytesEnd, BytesStart, BytesText, Event};
 use quick_xml::{Reader, Writer};

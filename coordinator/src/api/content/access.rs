@@ -6,8 +6,8 @@ use crate::api::blob::{BlobApi, Head};
 use crate::auth::blob::{Denied, Verdict};
 use crate::data::address::{self, Parts};
 use actix_web::http::header::HeaderMap;
-use lote_shared::model::AccountId;
 use lote_shared::protocol::data::Error;
+use lote_types::model::AccountId;
 use std::net::IpAddr;
 
 /// The container or blob that an authorized URL names.

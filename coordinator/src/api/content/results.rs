@@ -1,13 +1,13 @@
 //! Answers a host's requests about the results of tasks that run in a snapshot.
 
 use super::{Server, refused};
-use crate::state::RefusalCode;
-use crate::state::blobs::BlobAction;
-use crate::state::folders::ResultSlot;
+use lote_core::state::RefusalCode;
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::folders::ResultSlot;
 use lote_shared::chunks::Manifest;
-use lote_shared::model::{AccountId, Producer};
 use lote_shared::protocol::data::{Error, Response};
-use lote_shared::protocol::results::{ResultFacts, ResultKind, ResultTicket};
+use lote_types::model::{AccountId, Producer};
+use lote_types::protocol::results::{ResultFacts, ResultKind, ResultTicket};
 
 impl Server<'_> {
     pub(super) async fn store_result(

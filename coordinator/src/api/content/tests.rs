@@ -5,7 +5,7 @@ use crate::api::blob::test_rig::{KEY, Rig};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
 use lote_shared::chunks::fetch::Client;
 use lote_shared::chunks::{CHUNK, ChunkStore, FileWriter, Tree, read};
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use tokio::io::DuplexStream;
 
 fn bytes(length: usize, seed: u8) -> Vec<u8> {

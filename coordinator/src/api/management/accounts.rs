@@ -3,10 +3,10 @@
 use super::{Ask, Said};
 use crate::api::batch;
 use crate::api::batch::errors::{Code, Error};
-use crate::scheduling::Catalogue;
-use crate::state::{Cluster, POOLS_MAX};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lote_core::scheduling::Catalogue;
+use lote_core::state::{Cluster, POOLS_MAX};
 use serde_json::{Value, json};
 
 /// A placeholder, because clients require a location.

@@ -7,10 +7,10 @@ use crate::api::blob::reserved::APPLICATIONS;
 use crate::api::native::applications::blob_name;
 use crate::api::native::results;
 use crate::auth::blob::sas::{ContainerSas, sign_container};
-use crate::state::blobs::BlobAction;
-use crate::state::command::PackageChange;
-use crate::state::{Action, ApplicationRecord, RefusalCode};
-use lote_shared::model::{ApplicationId, PackageVersion, Timestamp};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::command::PackageChange;
+use lote_core::state::{Action, ApplicationRecord, RefusalCode};
+use lote_types::model::{ApplicationId, PackageVersion, Timestamp};
 use serde_json::{Value, json};
 
 /// How long an upload URL is valid.

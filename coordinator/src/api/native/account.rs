@@ -4,9 +4,6 @@
 use super::refuse;
 use crate::api::batch::errors::Error;
 use crate::api::batch::{BatchApi, Caller, For, Pages};
-use crate::state::access::AccessChange;
-use crate::state::command::KeyChange;
-use crate::state::{AccountRecord, Action, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
@@ -14,7 +11,10 @@ use base64::engine::general_purpose::STANDARD;
 use lote_api::accounts::{
     AccountKeys, AccountList, AccountSummary, KeySummary, NewAccount, NewKey,
 };
-use lote_shared::model::AccountId;
+use lote_core::state::access::AccessChange;
+use lote_core::state::command::KeyChange;
+use lote_core::state::{AccountRecord, Action, keys};
+use lote_types::model::AccountId;
 use rand::RngCore;
 use serde_json::{Value, json};
 

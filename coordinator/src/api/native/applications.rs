@@ -8,16 +8,16 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::api::blob::reserved;
 use crate::auth::rights::{Right, Thing};
-use crate::state::command::PackageChange;
-use crate::state::{Action, ApplicationRecord, Cluster};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::applications::{ApplicationList, ApplicationSummary, PackageSummary};
-use lote_shared::model::{AccountId, ApplicationId, Owner, PackageVersion};
+use lote_core::state::command::PackageChange;
+use lote_core::state::{Action, ApplicationRecord, Cluster};
+use lote_types::model::{AccountId, ApplicationId, Owner, PackageVersion};
 use serde::Deserialize;
 use serde_json::json;
 
-pub use lote_shared::model::application::blob_name;
+pub use lote_types::model::application::blob_name;
 
 /// The container for this caller's package zips.
 fn container_of(caller: &Caller) -> String {
@@ -74,7 +74,7 @@ fn version(text: &str) -> Result<PackageVersion, Error> {
 }
 
 fn shown(record: &ApplicationRecord, owner: Option<&str>) -> ApplicationSummary {
-    let package = |package: &crate::state::PackageRecord| PackageSummary {
+    let package = |package: &lote_core::state::PackageRecord| PackageSummary {
         version: package.version.to_string(),
         last_activation_time: package.activated.to_string(),
         container: Some(package.container.clone()),

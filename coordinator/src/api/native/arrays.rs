@@ -7,12 +7,12 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::task;
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
-use crate::state::Action;
-use crate::state::command::{SteppedRange, TaskArray};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::ArrayProgress;
-use lote_shared::model::{AccountId, JobId};
+use lote_core::state::Action;
+use lote_core::state::command::{SteppedRange, TaskArray};
+use lote_types::model::{AccountId, JobId};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

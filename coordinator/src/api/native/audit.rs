@@ -5,14 +5,14 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::{Right, Who};
 use crate::engine::Engine;
-use crate::state::audit::{Agent, KEPT_MAX, Noted};
-use crate::state::{Cluster, ROW_VERSION, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::events::{AuditEntry, AuditLog};
 use lote_api::states::AgentKind;
-use lote_shared::model::JobId;
-use lote_shared::protocol::codec;
+use lote_core::state::audit::{Agent, KEPT_MAX, Noted};
+use lote_core::state::{Cluster, ROW_VERSION, keys};
+use lote_types::model::JobId;
+use lote_types::protocol::codec;
 use serde::Deserialize;
 
 /// Maximum number of entries in a response.

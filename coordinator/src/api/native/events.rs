@@ -9,14 +9,14 @@
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use crate::state::{Event, TaskEvent, TaskEventKind, TaskKind};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::events::{
     DiagnosticEvent, EventConstraints, EventExecution, EventFailure, EventInstances, EventNode,
     EventPage, EventProperties,
 };
-use lote_shared::model::{AccountId, FailureCategory, FailureInfo, JobId};
+use lote_core::state::{Event, TaskEvent, TaskEventKind, TaskKind};
+use lote_types::model::{AccountId, FailureCategory, FailureInfo, JobId};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -310,7 +310,7 @@ fn execution(event: &TaskEvent) -> EventExecution {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::*;
+    use lote_core::state::testing::*;
 
     fn names(events: &[Event]) -> Vec<TaskEventKind> {
         let mut kept = RecentEvents::default();
@@ -324,7 +324,7 @@ mod tests {
         w.pool("p", 1, 1);
         w.job("j", "p");
         let node = w.nodes("p")[0];
-        let task = crate::state::command::TaskAdd { max_retry_count: Some(1), ..task_add("a") };
+        let task = lote_core::state::command::TaskAdd { max_retry_count: Some(1), ..task_add("a") };
         let a = w.task_with("j", task);
         w.take_events();
         let run = w.run(node, a);

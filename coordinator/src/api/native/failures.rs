@@ -5,11 +5,11 @@ use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
-use crate::state::Cluster;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::{FailedTasks, FailureSummary, Failures};
-use lote_shared::model::{AccountId, JobId, JobKey, TaskKey};
+use lote_core::state::Cluster;
+use lote_types::model::{AccountId, JobId, JobKey, TaskKey};
 use serde::Deserialize;
 
 /// Maximum number of tasks on a page.

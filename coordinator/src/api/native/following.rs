@@ -5,10 +5,10 @@ use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
-use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_shared::model::{AccountId, JobEnd, JobId};
+use lote_core::state::Action;
+use lote_types::model::{AccountId, JobEnd, JobId};
 use serde::Deserialize;
 use serde_json::json;
 

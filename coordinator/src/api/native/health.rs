@@ -12,11 +12,11 @@ use crate::conditions::refuses_clients;
 use crate::data::copies;
 use crate::data::others::keepers;
 use crate::replication::{CLOCK_OFF_MS, MemberId, MemberStatus};
-use crate::state::blobs::COPIES_DEFAULT;
-use crate::state::{Cluster, HostRecord, HostState, PoolRecord};
 use crate::versions::CoordinatorBuild;
 use lote_api::status::Health;
-use lote_shared::protocol::condition::{Condition, Copies};
+use lote_core::state::blobs::COPIES_DEFAULT;
+use lote_core::state::{Cluster, HostRecord, HostState, PoolRecord};
+use lote_types::protocol::condition::{Condition, Copies};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -232,7 +232,7 @@ fn judge(facts: &Facts) -> Vec<Problem> {
         let text = format!(
             "the cluster's time is {} ahead of the clock; if the clock is right, `lote host clock \
              --set` sets it back",
-            lote_shared::words::age(facts.ahead_ms)
+            lote_types::words::age(facts.ahead_ms)
         );
         tell(Kind::WrongClock, false, text);
     }
@@ -550,7 +550,7 @@ pub fn shown(problems: &[Problem]) -> Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::protocol::condition::FullDisk;
+    use lote_types::protocol::condition::FullDisk;
 
     const WHOLE: Copies = Copies { keepers: 7, are_whole: true, missing: 0, lost: 0 };
 

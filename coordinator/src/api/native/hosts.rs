@@ -4,14 +4,14 @@ use super::members::{Admin, change, members_of, refuse, unavailable};
 use crate::api::batch::{Caller, For, Pages, SignedJson};
 use crate::auth::rights::{Right, Who};
 use crate::clock;
-use crate::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpResponse, web};
 use lote_api::hosts::{
     HistoryEntry, HostDetails, JobOnHost, RebootPhase, RebootRequest, path, reboot_path,
 };
 use lote_api::members::Machine;
-use lote_shared::model::{AccountId, HostKey, MemberRole};
+use lote_core::state::{Action, Cluster, ClusterVersion, HostRecord, HostState};
+use lote_types::model::{AccountId, HostKey, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Registers the routes. They need the app data that [`super::members::service`] registers.

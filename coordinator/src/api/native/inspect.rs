@@ -9,13 +9,6 @@ use super::status::StatusSources;
 use crate::api::batch::{Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::Engine;
-use crate::scheduling::near::Held;
-use crate::scheduling::{Forecast, explain_turn, no_room};
-use crate::state::query::WaitReason;
-use crate::state::{
-    Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
-    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
-};
 use crate::{clock, store};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
@@ -26,12 +19,19 @@ use lote_api::jobs::JobSummary;
 use lote_api::nodes::{
     ActorGroup, AttemptOnNode, FormulaRun, NodeDetails, NodeSummary, PoolDetails,
 };
-use lote_shared::model::{
+use lote_core::scheduling::near::Held;
+use lote_core::scheduling::{Forecast, explain_turn, no_room};
+use lote_core::state::query::WaitReason;
+use lote_core::state::{
+    Cluster, Ending, JobRecord, NodeRecord, PAST_ATTEMPTS_MAX, PastAttempt, PastOutcome,
+    PoolRecord, ROW_VERSION, TaskPlace, TaskRecord, keys,
+};
+use lote_types::model::{
     Attempt, JobId, JobState, Mib, NodeKey, Others, PoolId, PoolKey, ResizeError, TaskId, TaskKey,
     TaskResult,
 };
-use lote_shared::protocol::codec;
-use lote_shared::protocol::delivery::ResultsReport;
+use lote_types::protocol::codec;
+use lote_types::protocol::delivery::ResultsReport;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
@@ -114,7 +114,7 @@ pub async fn whole_task(
         if let Some((_, mut others)) = result.filter(|(of, _)| of.0 == number) {
             // Hide the Slurm steps: everyone may call this route, and step names reveal the job's
             // programs.
-            others.set(lote_shared::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
+            others.set(lote_types::spec::slurm::steps::ReportedSteps::MEMBER, Value::Null);
             add_result(told, &others);
         }
     }

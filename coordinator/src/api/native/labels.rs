@@ -5,13 +5,13 @@ use super::{needs, refuse};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, access, lookup};
 use crate::auth::rights::Right;
-use crate::state::{Action, Cluster, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::labels::{Label, path, script_path};
-use lote_shared::model::{AccountId, FaultRules, is_qos_among};
-use lote_shared::spec::slurm::{Order, priority_of_nice};
-use lote_shared::spec::{JobPatch, JobSpec};
+use lote_core::state::{Action, Cluster, Condition};
+use lote_types::model::{AccountId, FaultRules, is_qos_among};
+use lote_types::spec::slurm::{Order, priority_of_nice};
+use lote_types::spec::{JobPatch, JobSpec};
 use std::borrow::Cow;
 
 const NAME_BYTES_MAX: usize = 1_024;

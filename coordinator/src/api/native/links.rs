@@ -11,12 +11,12 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::blob::sas::{self, ContainerSas};
 use crate::auth::rights::{Right, Thing};
-use crate::state::blobs::{AccessPolicy, BlobAction};
-use crate::state::{Action, Condition};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::storage::SignedLink;
-use lote_shared::model::AccountId;
+use lote_core::state::blobs::{AccessPolicy, BlobAction};
+use lote_core::state::{Action, Condition};
+use lote_types::model::AccountId;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,10 +6,10 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Who;
 use crate::passes::Passes;
-use crate::state::access::User;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::accounts::CallerIdentity;
+use lote_core::state::access::User;
 use serde::Deserialize;
 
 /// Registers the routes; call this before registering any catch-all route.

@@ -8,17 +8,17 @@ use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::{Right, Who};
 use crate::engine::Engine;
 use crate::node_files::HostFiles;
-use crate::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, stream};
 use lote_api::measured::{JobUse, MachineUse};
-use lote_shared::model::{
+use lote_core::state::{Cluster, ROW_VERSION, TaskPlace, TaskRecord, keys};
+use lote_types::model::{
     AccountId, Attempt, AttemptRef, FAULTS_PROTOCOL, GPU_PERCENT, GpuTrouble, HostKey, JobKey,
     NOTABLE_RUN_MS, NodeKey, Others, SHUTDOWN_PROTOCOL, TaskKey, TaskState, Usage,
 };
-use lote_shared::protocol::{codec, files};
-use lote_shared::words::duration;
+use lote_types::protocol::{codec, files};
+use lote_types::words::duration;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::time::Duration;

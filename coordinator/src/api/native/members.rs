@@ -9,8 +9,6 @@ use crate::data::others::Farewells;
 use crate::engine::{Engine, Unavailable};
 use crate::join::server::JoinPort;
 use crate::join::token::{self, Token};
-use crate::scheduling::{Forecast, room};
-use crate::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
 use crate::{clock, members};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -19,7 +17,9 @@ use lote_api::members::{
     Members, NewToken, Removal, TokenView, Tokens,
 };
 use lote_api::states::{MemberState, Reported, TokenState};
-use lote_shared::model::{AccountId, MemberRole, Timestamp, TokenId};
+use lote_core::scheduling::{Forecast, room};
+use lote_core::state::{Action, Cluster, MembershipCode, Refusal, RefusalCode, keys};
+use lote_types::model::{AccountId, MemberRole, Timestamp, TokenId};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -220,7 +220,7 @@ pub fn tokens(cluster: &Cluster) -> Vec<TokenView> {
     // Also use the wall clock: cluster time advances only with commands, so it lags in an idle
     // cluster.
     let now = cluster.clock().max(clock::wall());
-    let state = |token: &crate::state::TokenRecord| match token {
+    let state = |token: &lote_core::state::TokenRecord| match token {
         token if token.revoked => TokenState::Revoked,
         token if now >= token.expires => TokenState::Expired,
         token if token.uses_left == 0 => TokenState::Used,

@@ -2,8 +2,8 @@
 //! shows it.
 
 use crate::api::batch::Caller;
-use crate::state::{Cluster, JobRecord, NodeRecord};
-use lote_shared::model::{FailureInfo, NodeState, task_directory};
+use lote_core::state::{Cluster, JobRecord, NodeRecord};
+use lote_types::model::{FailureInfo, NodeState, task_directory};
 
 /// Why a node cannot run tasks, if something has failed there.
 pub(crate) fn of_node(cluster: &Cluster, caller: &Caller, node: &NodeRecord) -> Option<String> {

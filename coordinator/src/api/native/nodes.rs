@@ -4,11 +4,11 @@
 use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
-use crate::state::Action;
-use crate::state::command::NodeChange;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_shared::model::{AccountId, DeallocationOption, PoolId};
+use lote_core::state::Action;
+use lote_core::state::command::NodeChange;
+use lote_types::model::{AccountId, DeallocationOption, PoolId};
 use serde::Deserialize;
 use serde_json::json;
 

@@ -7,13 +7,13 @@ use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use crate::state::{Cluster, JobRecord, TaskRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::overview::{JobOverview, path};
 use lote_api::wording;
-use lote_shared::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
-use lote_shared::spec::TaskSpec;
+use lote_core::state::{Cluster, JobRecord, TaskRecord};
+use lote_types::model::{FailureInfo, JobKey, TaskKey, TaskState, Timestamp};
+use lote_types::spec::TaskSpec;
 use std::collections::BTreeSet;
 
 /// Maximum length of a command, in characters.

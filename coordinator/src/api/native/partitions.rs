@@ -5,14 +5,14 @@ use super::status::{host_state, machine_cores};
 use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::engine::{Engine, Turn};
-use crate::state::people::shares::{CORES, GPUS, MEMORY};
-use crate::state::{Cluster, ClusterVersion, NodeRecord};
-use crate::state::{HostRecord, HostState};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::partitions::{Host, Outage, PATH, Partition, Partitions, PersonLimits};
-use lote_shared::model::{HostKey, PoolKey};
-use lote_shared::model::{RANKS_PROTOCOL, Timestamp};
+use lote_core::state::people::shares::{CORES, GPUS, MEMORY};
+use lote_core::state::{Cluster, ClusterVersion, NodeRecord};
+use lote_core::state::{HostRecord, HostState};
+use lote_types::model::{HostKey, PoolKey};
+use lote_types::model::{RANKS_PROTOCOL, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -131,7 +131,7 @@ fn of_host(cluster: &Cluster, key: HostKey, on: &HostTotals) -> Option<Host> {
             .capacity
             .labels
             .iter()
-            .any(|(name, _)| name == lote_shared::spec::slurm::mail::LABEL),
+            .any(|(name, _)| name == lote_types::spec::slurm::mail::LABEL),
         labels: host.capacity.said().collect(),
         load: cluster.machine_load(key).map(Into::into),
         kernel: cluster.boot_of(key).map(|record| record.boot.kernel.clone()),

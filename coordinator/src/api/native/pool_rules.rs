@@ -6,14 +6,14 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson};
 use crate::auth::rights::Right;
 use crate::clock;
-use crate::scheduling::Forecast;
-use crate::state::{Action, Cluster, Condition, PoolRecord, TaskRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::pools::{PATH, PoolView, may_idle_path};
-use lote_shared::model::{PoolId, PoolKey, Span};
-use lote_shared::spec::{JobPatch, PoolRulesPatch};
-use lote_shared::words::duration;
+use lote_core::scheduling::Forecast;
+use lote_core::state::{Action, Cluster, Condition, PoolRecord, TaskRecord};
+use lote_types::model::{PoolId, PoolKey, Span};
+use lote_types::spec::{JobPatch, PoolRulesPatch};
+use lote_types::words::duration;
 use std::cell::OnceCell;
 
 /// Registers the routes; call this before any catch-all service is registered.

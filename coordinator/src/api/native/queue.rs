@@ -14,18 +14,18 @@ use crate::api::batch::{BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use crate::scheduling::Forecast;
-use crate::state::query::WaitReason;
-use crate::state::{Cluster, Ending, JobRecord, Obstacle, TaskPlace, TaskRecord, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{CANCEL_PATH, Cursor, JOBS_PATH, JobQuery, TaskDetail};
 use lote_api::views::{FailureCause, JobPage, JobView, TaskView, WaitCause, WaitingTasks};
-use lote_shared::model::{
+use lote_core::scheduling::Forecast;
+use lote_core::state::query::WaitReason;
+use lote_core::state::{Cluster, Ending, JobRecord, Obstacle, TaskPlace, TaskRecord, keys};
+use lote_types::model::{
     AccountId, Attempt, ENDING_SIGNAL, FailureInfo, JobKey, Others, TaskId, TaskKey, TaskState,
     Usage,
 };
-use lote_shared::spec::slurm::steps::ReportedSteps;
+use lote_types::spec::slurm::steps::ReportedSteps;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

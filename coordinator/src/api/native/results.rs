@@ -10,13 +10,13 @@ use crate::api::blob::reserved;
 use crate::auth::blob::sas::{ContainerSas, sign_container, sign_under_policy};
 use crate::auth::rights::{Right, Thing};
 use crate::data::address::is_container_name;
-use crate::state::blobs::BlobAction;
-use crate::state::blobs::owners;
-use crate::state::{Action, Cluster, ClusterVersion, RefusalCode};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
-use lote_shared::model::{Owner, Timestamp};
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::blobs::owners;
+use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
+use lote_types::model::{Owner, Timestamp};
 
 /// Lifetime of the signature with which tasks store their results; tasks may wait for a long time.
 const STORE_MS: u64 = 400 * 24 * 60 * 60 * 1_000;

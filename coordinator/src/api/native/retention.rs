@@ -4,10 +4,10 @@
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::pools::old_jobs::outdated;
-use crate::state::Action;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::{JobRetention, OutdatedJobs};
+use lote_core::state::Action;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -5,12 +5,12 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, SignedJson, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
-use crate::state::{Cluster, TaskPlace, TaskRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::running::{Signal, Signalled, signal_path};
-use lote_shared::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
-use lote_shared::protocol::files::Operation;
+use lote_core::state::{Cluster, TaskPlace, TaskRecord};
+use lote_types::model::{FAULTS_PROTOCOL, NodeKey, signal_number, task_directory};
+use lote_types::protocol::files::Operation;
 
 /// Registers the route. It needs the app data that [`super::tunnels::service`] registers.
 pub fn service(config: &mut web::ServiceConfig) {

@@ -7,12 +7,12 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::restored;
-use crate::state::{Action, Cluster, ClusterVersion, Condition, JobRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::jobs::{RELEASE_RESTORED_PATH, ReleasedJobs};
-use lote_shared::model::{AccountId, DisableTasks, JobEnd, JobId, Others};
-use lote_shared::spec::{JobDependency, JobPatch, OtherJob, StartChange, StartConditions, Until};
+use lote_core::state::{Action, Cluster, ClusterVersion, Condition, JobRecord};
+use lote_types::model::{AccountId, DisableTasks, JobEnd, JobId, Others};
+use lote_types::spec::{JobDependency, JobPatch, OtherJob, StartChange, StartConditions, Until};
 
 /// Registers the routes; call this before registering any catch-all route.
 pub fn service(config: &mut web::ServiceConfig) {

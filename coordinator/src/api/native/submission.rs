@@ -20,16 +20,18 @@ use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::api::retries;
 use crate::audit;
 use crate::auth::rights::Right;
-use crate::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
-use crate::state::query::WaitReason;
-use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, Outcome};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, TryStreamExt, stream};
 use lote_api::submission::{PATH, Receipt, Submission};
-use lote_shared::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
-use lote_shared::spec::process::TREE_FILE;
-use lote_shared::spec::{JobPatch, JobSpec};
+use lote_core::state::command::{FirstTasks, TaskAdd, TaskArray, WholeJob};
+use lote_core::state::query::WaitReason;
+use lote_core::state::{
+    Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, Outcome,
+};
+use lote_types::model::{AccountId, AllTasksAction, JobId, JobKey, Person};
+use lote_types::spec::process::TREE_FILE;
+use lote_types::spec::{JobPatch, JobSpec};
 use serde::Serialize;
 use serde_json::Value;
 use specs::Specs;

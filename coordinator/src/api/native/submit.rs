@@ -10,11 +10,11 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::{job, task};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, access};
 use crate::auth::rights::{Right, Who};
-use crate::state::command::{FirstTasks, WholeJob};
-use crate::state::{Action, ClusterVersion};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
-use lote_shared::model::{AccountId, Person};
+use lote_core::state::command::{FirstTasks, WholeJob};
+use lote_core::state::{Action, ClusterVersion};
+use lote_types::model::{AccountId, Person};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

@@ -8,11 +8,11 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::{Right, Thing};
 use crate::engine::Engine;
-use crate::state::{Cluster, TaskPlace, TaskRecord};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::tasks::{TaskPage, TaskRow, TaskStatus};
-use lote_shared::model::{TaskId, TaskResult, TaskState};
+use lote_core::state::{Cluster, TaskPlace, TaskRecord};
+use lote_types::model::{TaskId, TaskResult, TaskState};
 use serde::Deserialize;
 
 /// Maximum number of tasks on a page.

@@ -17,8 +17,6 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, lookup};
 use crate::auth::rights::Right;
 use crate::node_files::HostFiles;
-use crate::state::people::quotas::Quota;
-use crate::state::{Cluster, TaskPlace};
 use actix_http::ws::{self, CloseCode, Message};
 use actix_web::body::{BodyStream, BoxBody};
 use actix_web::http::Method;
@@ -27,9 +25,11 @@ use bytes::{Bytes, BytesMut};
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use lote_api::running::{StreamStart, guest_path};
-use lote_shared::model::{AccountId, Terminal, TerminalSize, Timestamp, UserIdentity};
+use lote_core::state::people::quotas::Quota;
+use lote_core::state::{Cluster, TaskPlace};
 use lote_shared::network::Stream;
-use lote_shared::protocol::tunnel::{BLOCK_MAX, Frame, Request, To};
+use lote_types::model::{AccountId, Terminal, TerminalSize, Timestamp, UserIdentity};
+use lote_types::protocol::tunnel::{BLOCK_MAX, Frame, Request, To};
 use serde::Deserialize;
 use serde_json::json;
 use std::convert::Infallible;
@@ -291,7 +291,7 @@ async fn carry(payload: web::Payload, mut client: mpsc::Sender<Bytes>, from: u64
         let _ = client.send(encoded(Message::Close(Some(code.into())))).await;
     };
     let reads = async {
-        let mut fragments = crate::fragments::Fragments::default();
+        let mut fragments = lote_api::fragments::Fragments::default();
         while let Ok(Some(Ok(message))) = timeout(SILENT_MAX, messages.next()).await {
             let Some(message) = fragments.join(message) else { continue };
             let frame = match message {

@@ -2,10 +2,10 @@
 
 use crate::clock;
 use crate::engine::Engine;
-use crate::scheduling::{Forecast, places};
-use crate::state::JobRecord;
 use lote_api::jobs::QueuePosition;
-use lote_shared::model::{AccountId, JobKey, PoolId};
+use lote_core::scheduling::{Forecast, places};
+use lote_core::state::JobRecord;
+use lote_types::model::{AccountId, JobKey, PoolId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -112,8 +112,8 @@ pub async fn of_jobs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::*;
-    use lote_shared::model::Others;
+    use lote_core::state::testing::*;
+    use lote_types::model::Others;
     use serde_json::json;
 
     #[test]

@@ -4,12 +4,12 @@
 use super::members::{Admin, change};
 use crate::api::batch::{For, Pages};
 use crate::engine::Engine;
-use crate::state::version::{SupportedVersions, UpgradePlan};
-use crate::state::{Action, Cluster};
 use crate::versions::Versions;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::upgrade::{Awaited, CurrentVersion, Supported, Version};
+use lote_core::state::version::{SupportedVersions, UpgradePlan};
+use lote_core::state::{Action, Cluster};
 
 /// Registers the routes. They need the [`Admin`] that `members::service` registers.
 pub fn service(config: &mut web::ServiceConfig) {

@@ -7,14 +7,14 @@ use crate::api::batch::{self, BatchApi, Caller, For, Pages};
 use crate::auth::rights::Right;
 use crate::clock;
 use crate::engine::Engine;
-use crate::state::people::ledger::{Day, Entry, Page, UsageTotals};
-use crate::state::people::recent::TurnRules;
-use crate::state::people::turns::PersonUsage;
-use crate::state::{Action, keys};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::usage::{FairShare, FairShareChange, Share, UsageGroup, UsageLine, UsageReport};
-use lote_shared::model::{AccountId, JobKey, Timestamp};
+use lote_core::state::people::ledger::{Day, Entry, Page, UsageTotals};
+use lote_core::state::people::recent::TurnRules;
+use lote_core::state::people::turns::PersonUsage;
+use lote_core::state::{Action, keys};
+use lote_types::model::{AccountId, JobKey, Timestamp};
 use serde::Deserialize;
 use serde_json::json;
 use std::cmp::Reverse;
@@ -284,10 +284,10 @@ async fn change_turns(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::testing::{ACCOUNT, World};
-    use crate::state::{Cluster, ROW_VERSION};
     use crate::store::{MemoryStore, Store};
-    use lote_shared::protocol::codec;
+    use lote_core::state::testing::{ACCOUNT, World};
+    use lote_core::state::{Cluster, ROW_VERSION};
+    use lote_types::protocol::codec;
     use serde_json::Value;
     use std::sync::Arc;
 

@@ -10,7 +10,7 @@
 //! from the network: length, depth and number of comparisons are bounded. For an absent member,
 //! `eq` is always false and `ne` is always true.
 
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 

@@ -3,15 +3,15 @@
 
 use crate::api::batch::errors::{Code, Error};
 use crate::engine::Engine;
-use crate::state::command::SteppedRange;
-use crate::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
 use lote_api::retry::Which;
-use lote_shared::model::{
+use lote_core::state::command::SteppedRange;
+use lote_core::state::{Cluster, JobRecord, TaskPlace, TaskRecord};
+use lote_types::model::{
     FailureInfo, JobKey, Person, TaskConstraints, TaskId, TaskKey, TaskResult, TaskState,
     UserIdentity,
 };
-use lote_shared::spec::{TaskSpec, Until};
-use lote_shared::versions::process::TEXT_VARIABLE;
+use lote_types::spec::{TaskSpec, Until};
+use lote_types::versions::process::TEXT_VARIABLE;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::ControlFlow;

@@ -7,14 +7,14 @@ use crate::api::batch::access;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::{COMMAND_BYTES, TASKS_PER_COMMAND, weigh};
 use crate::api::native::{needs, people};
-use crate::state::command::{TaskAdd, TaskArray};
-use crate::state::{ClusterVersion, JobRecord};
-use lote_shared::model::{
+use lote_core::state::command::{TaskAdd, TaskArray};
+use lote_core::state::{ClusterVersion, JobRecord};
+use lote_types::model::{
     AFTER_VARIABLE, AllTasksAction, DependsOn, FILES_METADATA, JobId, ResourceFile, ResourceSource,
     TaskId, TaskIdRange, TaskKey, Terminal, UserIdentity,
 };
-use lote_shared::spec::folder::Snapshot;
-use lote_shared::spec::{
+use lote_types::spec::folder::Snapshot;
+use lote_types::spec::{
     Hold, IfNever, JobDependency, JobSpec, OtherJob, StartConditions, TaskSpec, Until,
 };
 use serde_json::Value;

@@ -7,12 +7,12 @@ use super::copy::Copier;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::native::submission::specs::notified_end;
 use crate::auth::rights::{Right, may};
-use crate::state::{Cluster, JobRecord};
 use lote_api::retry::Retry;
 use lote_api::submission::Notification;
-use lote_shared::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
-use lote_shared::spec::folder::Awaited;
-use lote_shared::spec::{JobDependency, JobSpec, OtherJob, StartConditions, Until};
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::{AFTER_VARIABLE, JobId, NOTIFY_METADATA};
+use lote_types::spec::folder::Awaited;
+use lote_types::spec::{JobDependency, JobSpec, OtherJob, StartConditions, Until};
 
 impl Retrier<'_> {
     /// Arranges the notification for `retry`, a new job that runs tasks of `job`.

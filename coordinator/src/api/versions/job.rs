@@ -2,9 +2,9 @@
 //! `lote job list --output json`.
 
 use crate::engine::Engine;
-use crate::state::JobRecord;
-use lote_shared::spec::JobSpec;
-use lote_shared::versions::slurm::{METADATA, metadata_item};
+use lote_core::state::JobRecord;
+use lote_types::spec::JobSpec;
+use lote_types::versions::slurm::{METADATA, metadata_item};
 
 /// The spec with the job's options in its metadata, and with the variables that its only task
 /// holds. `None` if the stored spec already has this form.

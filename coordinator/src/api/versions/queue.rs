@@ -7,8 +7,8 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::filter::{JobFilter, TaskDetail};
 use lote_api::views::{JobList, JobStatus, JobView, WaitCause};
-use lote_shared::model::JobState;
-use lote_shared::versions::slurm::metadata_item;
+use lote_types::model::JobState;
+use lote_types::versions::slurm::metadata_item;
 use serde::{Deserialize, Serialize};
 
 /// Number of jobs after which the response is truncated, at the end of an internal page.

@@ -9,7 +9,7 @@
 use super::super::sign;
 use super::Denied;
 use super::sas::Fields;
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use uuid::Uuid;
 
 /// The version of the key's format, which clients send back as `skv`.

@@ -6,8 +6,8 @@
 
 use super::super::{decode_signature, encode_signature, sign, verifies};
 use super::{Denied, Level, Needs, Request, Verdict, delegation};
-use crate::state::blobs::AccessPolicy;
-use lote_shared::model::Timestamp;
+use lote_core::state::blobs::AccessPolicy;
+use lote_types::model::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::net::IpAddr;
 

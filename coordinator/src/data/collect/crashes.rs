@@ -10,10 +10,12 @@
 
 use super::super::repair::{Holding, Verdict, judge};
 use super::*;
-use crate::state::blobs::{BlobAction, Blobs, COPIES_DEFAULT, Composed, Headers, ManifestCursor};
-use crate::state::{Batch, Condition, Stamp};
+use lote_core::state::blobs::{
+    BlobAction, Blobs, COPIES_DEFAULT, Composed, Headers, ManifestCursor,
+};
+use lote_core::state::{Batch, Condition, Stamp};
 use lote_shared::chunks::{Manifest, Tree};
-use lote_shared::model::{AccountId, Timestamp};
+use lote_types::model::{AccountId, Timestamp};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;

@@ -72,8 +72,8 @@ impl TestCoordinator {
     }
 
     fn manifest(&self) -> Manifest {
-        let read = |blobs: &crate::state::blobs::Blobs| {
-            blobs.blob(lote_shared::model::AccountId(1), "cont", "b").unwrap().content
+        let read = |blobs: &lote_core::state::blobs::Blobs| {
+            blobs.blob(lote_types::model::AccountId(1), "cont", "b").unwrap().content
         };
         self.rig.api.storage.backend.read(read).unwrap()
     }
@@ -142,7 +142,7 @@ async fn without_a_second_coordinator_the_write_is_refused() {
     places[0].rig.create("cont").await;
     places[1].network.shutdown().await;
     assert_eq!(places[0].put(b"content").await, 503);
-    let account = lote_shared::model::AccountId(1);
+    let account = lote_types::model::AccountId(1);
     let known =
         places[0].rig.api.storage.backend.read(|blobs| blobs.blob(account, "cont", "b").is_ok());
     assert_eq!(known, Some(false), "nothing is half done");
@@ -169,7 +169,7 @@ async fn who_was_given_a_copy_may_be_replaced_before_the_record_is_there() {
     let backend = Arc::clone(&places[0].rig.api.storage.backend);
     let others = Arc::new(move || {
         let is_there =
-            backend.read(|blobs| blobs.blob(lote_shared::model::AccountId(1), "cont", "b").is_ok());
+            backend.read(|blobs| blobs.blob(lote_types::model::AccountId(1), "cont", "b").is_ok());
         vec![peers[if is_there == Some(true) { 2 } else { 1 }]].into()
     });
     let replicas = Replicas::new(places[0].network.clone(), others);

@@ -2,7 +2,7 @@
 
 use super::Upkeep;
 use lote_shared::network::{Incoming, Network, OpenError, PeerId, Protocol, Stream};
-use lote_shared::protocol::storage::{HOLDS_MAX, Request, Response};
+use lote_types::protocol::storage::{HOLDS_MAX, Request, Response};
 use std::time::Duration;
 
 /// Idle timeout for both sides of a stream. The limit allows for a busy disk.

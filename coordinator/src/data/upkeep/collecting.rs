@@ -10,8 +10,8 @@ use super::super::references;
 use super::{Clock, Upkeep, asking};
 use futures::future::join_all;
 use lote_shared::chunks::ChunkId;
-use lote_shared::model::Mib;
-use lote_shared::protocol::storage::{Request, Response};
+use lote_types::model::Mib;
+use lote_types::protocol::storage::{Request, Response};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -297,7 +297,7 @@ mod tests {
     use lote_shared::chunks::store::Room;
     use lote_shared::chunks::{Error, Position};
     use lote_shared::network::{Config, Identity, Network};
-    use lote_shared::protocol::storage::{Status, Work};
+    use lote_types::protocol::storage::{Status, Work};
     use std::sync::Arc;
 
     #[derive(Debug)]

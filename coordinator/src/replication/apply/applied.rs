@@ -3,9 +3,9 @@
 
 use crate::replication::folder::log::EntryId;
 use crate::replication::types::{Member, MemberId, MembershipRow, from_id, stored_membership};
-use crate::state::{Batch, keys};
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::codec;
+use lote_core::state::{Batch, keys};
+use lote_types::model::Timestamp;
+use lote_types::protocol::codec;
 use openraft::{LogId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 

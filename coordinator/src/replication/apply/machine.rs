@@ -2,10 +2,10 @@
 
 use crate::engine::Engine;
 use crate::replication::types::MemberId;
-use crate::state::{
+use crate::store::{self, Store, SwitchStore, Write};
+use lote_core::state::{
     Batch, Cluster, ClusterVersion, Command, LoadError, Reply, Stamp, keys, version,
 };
-use crate::store::{self, Store, SwitchStore, Write};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -7,9 +7,9 @@ use crate::replication::payload::Payload;
 use crate::replication::peers::forward::{EngineAnswer, EngineQuestion};
 use crate::replication::types::Types;
 use crate::replication::waiting::QueuedProposal;
-use crate::state::Reply;
 use futures::future::BoxFuture;
-use lote_shared::model::Timestamp;
+use lote_core::state::Reply;
+use lote_types::model::Timestamp;
 use tokio::time::Instant;
 
 /// The result of a batch: the log index by which all of it is applied, and the replies. `None` if

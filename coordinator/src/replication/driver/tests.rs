@@ -8,8 +8,8 @@ use crate::replication::tests::toy::{Toy, command};
 use crate::replication::{
     Applier, LogStore, MemoryHome, Snapshots, StateMachine, SystemTime, Transport, TypeConfig,
 };
-use crate::state::{Cluster, Reply};
 use crate::store::MemoryStore;
+use lote_core::state::{Cluster, Reply};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{ServerState, Vote};
 
@@ -111,7 +111,7 @@ async fn the_same_member_elected_anew_in_between_changes_nothing_for_its_old_ter
     let fits = rig.ask(Some(term), "in its term").await;
     rig.driver.advance(&before, reached);
     tokio::time::timeout(Duration::from_secs(20), rig.land()).await.unwrap();
-    assert_eq!(fits.await.unwrap(), Ok(Ok(crate::state::Outcome::Done)));
+    assert_eq!(fits.await.unwrap(), Ok(Ok(lote_core::state::Outcome::Done)));
 
     let fenced = rig.ask(Some(term), "of the old term").await;
     let free = rig.ask(None, "of any term").await;
@@ -122,7 +122,7 @@ async fn the_same_member_elected_anew_in_between_changes_nothing_for_its_old_ter
     assert!(rig.driver.waiting.is_empty() && rig.driver.flight.is_some());
     tokio::time::timeout(Duration::from_secs(20), rig.land()).await.unwrap();
     assert_eq!(fenced.await.unwrap(), Err(Unavailable::NoQuorum));
-    assert_eq!(free.await.unwrap(), Ok(Ok(crate::state::Outcome::Done)));
+    assert_eq!(free.await.unwrap(), Ok(Ok(lote_core::state::Outcome::Done)));
     let counted: Vec<String> = rig.toy.counts().into_keys().collect();
     assert_eq!(counted, ["in its term", "of any term"]);
     rig.raft.shutdown().await.unwrap();

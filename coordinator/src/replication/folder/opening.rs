@@ -9,7 +9,7 @@ use crate::replication::apply::machine::Machine;
 use crate::replication::clock::ClockCore;
 use crate::replication::types::{self, MemberId, TypeConfig};
 use crate::replication::{Config, Error, Start};
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 use openraft::EntryPayload;
 use std::sync::Arc;
 

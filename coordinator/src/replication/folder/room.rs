@@ -11,7 +11,7 @@ use super::disks::{self, Disks};
 use crate::replication::skew::watch::Clocks;
 use crate::replication::types::Types;
 use lote_shared::chunks;
-use lote_shared::protocol::condition::FullDisk;
+use lote_types::protocol::condition::FullDisk;
 use openraft::Raft;
 use parking_lot::Mutex;
 use std::fmt;

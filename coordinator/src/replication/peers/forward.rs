@@ -5,7 +5,7 @@
 
 use super::wire::{WireBytes, WireId};
 use crate::replication::types::{COMMAND_BYTES_MAX, COMMANDS_MAX, MemberId};
-use crate::state::{Command, Reply};
+use lote_core::state::{Command, Reply};
 use lote_shared::network::Stream;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -106,7 +106,7 @@ fn check(commands: &[WireBytes]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::version::NEWEST;
+    use lote_core::state::version::NEWEST;
 
     #[test]
     fn what_must_not_get_into_the_log_is_refused() {

@@ -7,7 +7,7 @@
 use crate::replication::folder::log::{self, EntryId};
 use crate::replication::types::{self, MemberId, Types};
 use bytes::Bytes;
-use lote_shared::protocol::codec;
+use lote_types::protocol::codec;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
@@ -302,7 +302,7 @@ pub enum SnapshotAnswer {
 mod tests {
     use super::*;
     use crate::replication::{Payload, types::TypeConfig};
-    use lote_shared::model::Timestamp;
+    use lote_types::model::Timestamp;
     use openraft::EntryPayload;
 
     fn entry(index: u64, size: usize) -> openraft::Entry<TypeConfig> {
@@ -375,7 +375,10 @@ mod tests {
             codec::encode(1, &EngineQuestion::HasLost(3)),
             codec::encode(
                 1,
-                &EngineAnswer::Replies { index: 7, replies: vec![Ok(crate::state::Outcome::Done)] },
+                &EngineAnswer::Replies {
+                    index: 7,
+                    replies: vec![Ok(lote_core::state::Outcome::Done)],
+                },
             ),
             codec::encode(1, &EngineAnswer::Lost { is_lost: true, last }),
             codec::encode(1, &SnapshotHead { vote, name: "n".to_owned(), size_bytes: 5 }),

@@ -10,9 +10,9 @@ use crate::replication::{
     Applier, ClockCore, Driver, GIVE_UP_AFTER, LogStore, Member, MemberId, MemoryHome, Parts,
     Snapshots, StateMachine, SystemTime, Transport, TypeConfig, View,
 };
-use crate::state::Cluster;
 use crate::store::MemoryStore;
-use lote_shared::model::Timestamp;
+use lote_core::state::Cluster;
+use lote_types::model::Timestamp;
 use openraft::error::{
     Fatal, RPCError, RaftError, RemoteError, ReplicationClosed, StreamingError, Unreachable,
 };

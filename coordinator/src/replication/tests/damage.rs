@@ -14,7 +14,7 @@ use super::faults::{Dice, copy, damage, number};
 use super::members::{Desired, Node, Stopped, introduce, leader, same_state, three, until, voters};
 use crate::replication::recover::force_single;
 use crate::replication::{MemberId, Role};
-use crate::state::Cluster;
+use lote_core::state::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -9,11 +9,11 @@
 use crate::engine::Engine;
 use crate::replication::recover::{force_single, read_snapshot, restore};
 use crate::replication::{self, Config, EngineMachine, Error, Reading, Replica, Start, Time};
-use crate::state::command::TaskAdd;
-use crate::state::testing::*;
-use crate::state::{Action, Cluster, Command};
 use crate::store::{MemoryStore, SwitchStore};
-use lote_shared::model::Timestamp;
+use lote_core::state::command::TaskAdd;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Cluster, Command};
+use lote_types::model::Timestamp;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ fn history() -> Vec<Command> {
     let attempt = w.run(nodes[0], retried);
     w.exit(nodes[0], attempt, 1);
     w.delete("gone").unwrap();
-    w.resize("p", 2, lote_shared::model::DeallocationOption::Requeue).unwrap();
+    w.resize("p", 2, lote_types::model::DeallocationOption::Requeue).unwrap();
     w.tasks("j", 10);
     w.log.into_iter().map(|(_, command)| command).collect()
 }
@@ -447,7 +447,7 @@ async fn a_snapshot_restored_elsewhere_has_the_same_hash_and_goes_on_alone() {
     let status = member.replica.status();
     assert!(status.applied > index && status.member == 2, "{status:?}");
     let action = Action::AccountAdd { name: "other".to_owned(), keys: vec![vec![1; 40]] };
-    member.engine.propose(crate::state::keys::CLUSTER, action).await.unwrap().unwrap();
+    member.engine.propose(lote_core::state::keys::CLUSTER, action).await.unwrap().unwrap();
     let before = member.seen();
     member.replica.shutdown().await;
     let member = Member::start(&to).await.unwrap();

@@ -24,20 +24,21 @@ use crate::replication::apply::snapshot::Snapshots;
 use crate::replication::log::{EntryId, FolderDisk, Log, Options};
 use crate::replication::types::{self, TypeConfig};
 use crate::replication::{Config, Payload, open};
-use crate::state::access::{AccessChange, AccessToken, Rights};
-use crate::state::blobs::{AccessPolicy, BlobAction, BlobExtra, Copied, Headers};
-use crate::state::certificates::CertificateChange;
-use crate::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
-use crate::state::keys::{self, Table};
-use crate::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
-use crate::state::version::OLDEST;
-use crate::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey};
 use crate::store::{self, MemoryStore, SwitchStore};
+use lote_core::state::access::{AccessChange, AccessToken, Rights};
+use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, Copied, Headers};
+use lote_core::state::certificates::CertificateChange;
+use lote_core::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
+use lote_core::state::keys;
+use lote_core::state::keys::Table;
+use lote_core::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
+use lote_core::state::version::OLDEST;
+use lote_core::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey};
 use lote_shared::chunks::{Manifest, Position, Tree, tree};
-use lote_shared::model::{
+use lote_types::model::{
     ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, Resources, TaskKey, Timestamp,
 };
-use lote_shared::versions::job::ResourceRequest;
+use lote_types::versions::job::ResourceRequest;
 use openraft::EntryPayload;
 use std::collections::BTreeMap;
 use std::fs;

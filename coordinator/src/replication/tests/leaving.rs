@@ -4,10 +4,10 @@
 use super::members::{Node, introduce, leader, until, voters, voting};
 use crate::members::{CoordinatorRoster, take_out};
 use crate::replication::MemberId;
-use crate::state::Replacing;
-use crate::state::{Action, Admission, MembershipCode, Outcome, RefusalCode, keys};
-use lote_shared::model::MemberRole;
+use lote_core::state::Replacing;
+use lote_core::state::{Action, Admission, MembershipCode, Outcome, RefusalCode, keys};
 use lote_shared::network::{PeerId, Role};
+use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Starts `count` members, all voters and all recorded in the cluster state. From then on, Raft's

@@ -4,7 +4,7 @@ use super::toy::{self, PANIC, Running, config, start};
 use crate::engine::Unavailable;
 use crate::replication::log;
 use crate::replication::{Error, Role};
-use crate::state::Outcome;
+use lote_core::state::Outcome;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -306,7 +306,8 @@ async fn commands_that_are_too_large_are_refused_at_the_door() {
     let folder = tempfile::tempdir().unwrap();
     let running = start(config(folder.path())).await.unwrap();
     let mut command = toy::command("x");
-    command.action = crate::state::Action::AccountAdd { name: "x".repeat(300_000), keys: vec![] };
+    command.action =
+        lote_core::state::Action::AccountAdd { name: "x".repeat(300_000), keys: vec![] };
     let refused = running.engine.propose_command(command).await;
     assert!(matches!(refused, Err(Unavailable::TooLarge { .. })), "{refused:?}");
     running.add("y").await.unwrap().unwrap();

@@ -12,9 +12,9 @@ use crate::replication::{
     Config, Error, Member, MemberId, Reading, Replica, Role as RaftRole, Start, SystemTime, Time,
     open_member, open_member_at,
 };
-use crate::state::testing::{ACCOUNT, job_id, job_spec, pool_id, pool_spec, task_add, task_id};
-use crate::state::version::NEWEST;
-use crate::state::{Action, Command, IdempotencyKey, Outcome, keys};
+use lote_core::state::testing::{ACCOUNT, job_id, job_spec, pool_id, pool_spec, task_add, task_id};
+use lote_core::state::version::NEWEST;
+use lote_core::state::{Action, Command, IdempotencyKey, Outcome, keys};
 use lote_shared::network::{self as net, Identity, Multiaddr, Network, PeerId, Protocol, Role};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

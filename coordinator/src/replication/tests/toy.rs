@@ -2,13 +2,13 @@
 
 use crate::engine::{Engine, Request, Unavailable};
 use crate::replication::{Config, Error, Machine, Member, Replica, Start, SystemTime};
-use crate::state::version::NEWEST;
-use crate::state::{
+use crate::store::{self, MemoryStore, Store, SwitchStore, Write};
+use lote_core::state::version::NEWEST;
+use lote_core::state::{
     Action, Batch, Cluster, ClusterVersion, Command, IdempotencyKey, LoadError, Outcome, Reply,
     Stamp, keys,
 };
-use crate::store::{self, MemoryStore, Store, SwitchStore, Write};
-use lote_shared::model::AccountId;
+use lote_types::model::AccountId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::Path;

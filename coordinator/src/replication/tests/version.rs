@@ -4,11 +4,11 @@
 use crate::engine::{Engine, Unavailable};
 use crate::replication::folder::note_version;
 use crate::replication::{Config, Error, Replica, open};
-use crate::state::version::{NEWEST, Unsupported};
-use crate::state::{Action, ClusterVersion, Outcome, keys};
 use crate::store::{SledStore, Store};
-use lote_shared::model::Timestamp;
-use lote_shared::protocol::codec;
+use lote_core::state::version::{NEWEST, Unsupported};
+use lote_core::state::{Action, ClusterVersion, Outcome, keys};
+use lote_types::model::Timestamp;
+use lote_types::protocol::codec;
 use std::path::Path;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 
 use super::draft::is_unchanged;
 use crate::folders::ledger::{DeliveryRecord, Ledger};
-use crate::protocol::codec;
+use lote_types::protocol::codec;
 use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;

@@ -8,7 +8,7 @@ use crate::folders::ledger::{DeliveryRecord, Ledger};
 use crate::folders::plan::is_guarded;
 use crate::folders::rule::{Access, Found};
 use crate::folders::writers::Writers;
-use crate::protocol::delivery::Delivery;
+use lote_types::protocol::delivery::Delivery;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 

@@ -4,7 +4,7 @@
 use crate::folders::index::{Content, as_path, modified_ns, split};
 use crate::folders::rule::{Access, Found, Present};
 use crate::folders::writers::Writers;
-use crate::spec::folder::FolderIdentity;
+use lote_types::spec::folder::FolderIdentity;
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 use std::cell::RefCell;

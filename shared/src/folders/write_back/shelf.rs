@@ -7,7 +7,7 @@ use super::root::{Root, is_obstruction, is_own, open_in};
 use crate::folders::CONFLICTS;
 use crate::folders::index::{join, split};
 use crate::folders::rule::ModeChange;
-use crate::model::{JobId, TaskId};
+use lote_types::model::{JobId, TaskId};
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
 use std::fs::File;

@@ -6,8 +6,9 @@ use super::{Timer, Worker, WorkerEnvironment};
 use crate::links::FILE;
 use crate::simulation::Packet;
 use crate::world::{Machine, Side, Source, number_of, peer};
-use lote_shared::model::AttemptRef;
-use lote_shared::protocol::swarm::{self as wire, Request, Response, Trouble};
+use lote_types::model::AttemptRef;
+use lote_types::protocol::swarm as wire;
+use lote_types::protocol::swarm::{Request, Response, Trouble};
 use lote_worker::attempt::machine::Input;
 use std::collections::{BTreeSet, VecDeque};
 

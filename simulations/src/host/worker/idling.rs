@@ -3,8 +3,8 @@
 use super::{Context, Timer, Worker, WorkerEnvironment};
 use crate::sabotage::Sabotage;
 use crate::work::job_named;
-use lote_shared::model::{AttemptRef, IdleQuestion, IdleReport};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::model::{AttemptRef, IdleQuestion, IdleReport};
+use lote_types::protocol::host::HostMessage;
 use lote_worker::attempt::idle::{Activity, IdleWatch};
 use std::ops::Range;
 

@@ -12,7 +12,7 @@ use crate::context::{HostContext, guarded};
 use crate::hooks::HookJob;
 use crate::users::User;
 use actix::Context;
-use lote_shared::model::{AttemptOutcome, RestartCause, SetupFailure, SetupLack};
+use lote_types::model::{AttemptOutcome, RestartCause, SetupFailure, SetupLack};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use super::{AttemptActor, AttemptSubject, Done};
 use crate::attempt::traces::SetupStep;
 use actix::{ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
-use lote_shared::model::{AttemptOutcome, Others, SetupFailure, SetupLack};
-use lote_shared::protocol::host::Part;
+use lote_types::model::{AttemptOutcome, Others, SetupFailure, SetupLack};
+use lote_types::protocol::host::Part;
 
 impl AttemptActor {
     pub(super) fn finish(

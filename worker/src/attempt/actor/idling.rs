@@ -2,11 +2,12 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::idle::{Activity, IdleWatch};
-use crate::keeper::measure::{self, Measured};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
-use lote_shared::model::{IdleQuestion, IdleReport};
-use lote_shared::protocol::host::HostMessage;
-use lote_shared::words::duration;
+use lote_keeper::measure;
+use lote_keeper::measure::Measured;
+use lote_types::model::{IdleQuestion, IdleReport};
+use lote_types::protocol::host::HostMessage;
+use lote_types::words::duration;
 use std::time::Duration;
 
 /// The leader asks whether the attempt is still idle.

@@ -12,11 +12,11 @@ use crate::users::{TaskUsers, group_of};
 use actix::{AsyncContext, Context};
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::wire::{Request, SpawnError};
-use lote_shared::model::{
+use lote_types::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
 };
-use lote_shared::protocol::host::Part;
-use lote_shared::spec::{TaskSpec, slurm};
+use lote_types::protocol::host::Part;
+use lote_types::spec::{TaskSpec, slurm};
 use std::fs::File;
 use std::mem::take;
 use std::path::PathBuf;

@@ -2,11 +2,11 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
-use crate::keeper::process::ProcessSpec;
 use crate::machine::{GPU_UUIDS, Holder, Machine, Seat, VISIBLE_GPUS};
 use crate::users::{TaskUsers, group_of};
-use lote_shared::model::VisibleGpus;
-use lote_shared::protocol::host::{Part, TaskLaunch};
+use lote_keeper::process::ProcessSpec;
+use lote_types::model::VisibleGpus;
+use lote_types::protocol::host::{Part, TaskLaunch};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -5,10 +5,11 @@ use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
 use crate::attempt::notices::RunEnd;
 use crate::attempt::output;
 use crate::{files, sendmail};
-use lote_shared::model::{AFTER_VARIABLE, AttemptOutcome, Others};
-use lote_shared::spec::slurm::Order;
-use lote_shared::spec::slurm::mail::Event;
-use lote_shared::spec::slurm::steps::{self, OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
+use lote_types::model::{AFTER_VARIABLE, AttemptOutcome, Others};
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::mail::Event;
+use lote_types::spec::slurm::steps;
+use lote_types::spec::slurm::steps::{OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 

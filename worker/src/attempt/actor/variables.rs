@@ -3,9 +3,9 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::environment::{Sources, environment};
-use lote_shared::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
-use lote_shared::spec::TaskSpec;
-use lote_shared::spec::folder::SNAPSHOT_VARIABLE;
+use lote_types::model::{AFTER_VARIABLE, EnvironmentSetting, PortRange, Terminal, UserIdentity};
+use lote_types::spec::TaskSpec;
+use lote_types::spec::folder::SNAPSHOT_VARIABLE;
 use std::collections::BTreeMap;
 
 impl AttemptActor {

@@ -4,9 +4,9 @@
 use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
 use crate::attempt::machine::{Input, ProcessEnd};
 use crate::attempt::{container, coordination};
-use crate::keeper::wire::{Cause, Request};
 use actix::{AsyncContext, Context};
-use lote_shared::protocol::host::Part;
+use lote_keeper::wire::{Cause, Request};
+use lote_types::protocol::host::Part;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ fn has_cores(controllers: &str) -> bool {
 fn controllers() -> Option<String> {
     let user = geteuid().as_raw();
     let of_user = format!("/user.slice/user-{user}.slice/user@{user}.service");
-    let places = [Some(of_user), crate::keeper::control_group()];
+    let places = [Some(of_user), lote_keeper::control_group()];
     let files = places
         .into_iter()
         .flatten()

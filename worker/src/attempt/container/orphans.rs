@@ -4,7 +4,7 @@
 //! Each container has its keeper's boot id as a label. A file for each boot that has had containers
 //! spares other hosts the search.
 
-use lote_shared::model::BootId;
+use lote_types::model::BootId;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

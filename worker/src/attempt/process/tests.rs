@@ -3,11 +3,11 @@
 
 use super::*;
 use crate::attempt::words::words;
-use crate::keeper::spawn::{ProcessHandles, spawn};
-use lote_shared::model::{EnvironmentSetting, TaskId};
-use lote_shared::spec::TaskSpec;
-use lote_shared::spec::process::Limit;
-use lote_shared::versions::process::to_shell_line;
+use lote_keeper::spawn::{ProcessHandles, spawn};
+use lote_types::model::{EnvironmentSetting, TaskId};
+use lote_types::spec::TaskSpec;
+use lote_types::spec::process::Limit;
+use lote_types::versions::process::to_shell_line;
 use rustix::process::{Pid, Resource, WaitOptions, getrlimit, waitpid};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;

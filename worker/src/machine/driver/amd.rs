@@ -1,7 +1,7 @@
 //! Reads AMD's GPUs from the kernel's files.
 
 use super::{Card, GpuLook, Reading, field, needed_groups, texts_below};
-use lote_shared::model::{FaultSubject, MachineFault};
+use lote_types::model::{FaultSubject, MachineFault};
 use rustix::fs::{Access, access};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -2,8 +2,8 @@
 //! name the GPUs, but not their state.
 
 use super::{Card, GpuLook, Reading, field, needed_groups, texts_below};
-use crate::keeper::is_of_a_task;
-use lote_shared::model::{FaultSubject, MachineFault};
+use lote_keeper::is_of_a_task;
+use lote_types::model::{FaultSubject, MachineFault};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 use rustix::fs::{FileType, major, minor, stat};

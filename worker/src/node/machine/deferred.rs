@@ -2,7 +2,7 @@
 //! prolog.
 
 use super::{Effect, NodeMachine, Now, SHORT_TASK_MS};
-use lote_shared::model::AttemptRef;
+use lote_types::model::AttemptRef;
 
 impl NodeMachine {
     /// Holds back the start report of a new attempt until [`NodeMachine::on_began`].

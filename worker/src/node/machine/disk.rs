@@ -1,8 +1,8 @@
 //! Handles a nearly full disk on a node.
 
 use super::{Effect, Leaving, NodeMachine, Note, Now, SWEEP_EVERY_MS, SWEEP_MAX};
-use lote_shared::model::{AttemptOutcome, NodeError};
-use lote_shared::protocol::host::NodePhase;
+use lote_types::model::{AttemptOutcome, NodeError};
+use lote_types::protocol::host::NodePhase;
 
 impl NodeMachine {
     /// Records whether the disk is too full for more tasks. Running tasks continue, and queued

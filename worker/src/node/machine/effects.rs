@@ -7,8 +7,8 @@
 #[cfg(doc)]
 use super::NodeMachine;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
-use lote_shared::model::{AttemptRef, IdleQuestion, StartTaskInfo, TaskKey, Timestamp};
-use lote_shared::protocol::host::{
+use lote_types::model::{AttemptRef, IdleQuestion, StartTaskInfo, TaskKey, Timestamp};
+use lote_types::protocol::host::{
     HostMessage, KillReason, NodeGrant, Part, SharedJobData, TaskLaunch,
 };
 use smol_str::SmolStr;

@@ -5,7 +5,7 @@
 //! reply only delays the packing.
 
 use super::{Effect, NodeMachine, Now};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::protocol::host::HostMessage;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 

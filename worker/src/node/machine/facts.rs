@@ -3,8 +3,8 @@
 //! share one message.
 
 use super::{Effect, FLUSH_AT_COUNT, NodeMachine, Now};
-use lote_shared::model::{AttemptFacts, AttemptRef, NOTABLE_RUN_MS, Others, Usage};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::model::{AttemptFacts, AttemptRef, NOTABLE_RUN_MS, Others, Usage};
+use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeMap;
 
 /// How long attempt details (such as resource usage) are batched before they are sent, in

@@ -4,8 +4,8 @@
 
 use super::super::retention::{DirectoryName, Retention};
 use super::{Effect, NodeMachine, Note, Now};
-use lote_shared::model::{AttemptFacts, AttemptRef, TaskKey};
-use lote_shared::protocol::host::HostMessage;
+use lote_types::model::{AttemptFacts, AttemptRef, TaskKey};
+use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeSet;
 
 /// The maximum number of task directories in one report to the leader.

@@ -2,8 +2,8 @@
 
 use super::super::retention::DirectoryName;
 use super::{Effect, NodeMachine, Note, Now};
-use lote_shared::model::{AttemptOutcome, AttemptRef};
-use lote_shared::protocol::host::{HostMessage, KillReason, LeaderMessage, TaskDirectory};
+use lote_types::model::{AttemptOutcome, AttemptRef};
+use lote_types::protocol::host::{HostMessage, KillReason, LeaderMessage, TaskDirectory};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

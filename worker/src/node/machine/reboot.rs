@@ -7,8 +7,8 @@
 use super::setting_out::Missing;
 use super::{Effect, Leaving, NodeMachine, Note, Now};
 use crate::node::start::StartTaskProgress;
-use lote_shared::model::{AttemptOutcome, Timestamp};
-use lote_shared::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};
+use lote_types::model::{AttemptOutcome, Timestamp};
+use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};
 
 /// The grace period for the start task's background processes.
 const SERVICES_GRACE_MS: u64 = 2_000;

@@ -6,8 +6,8 @@
 
 use super::{Effect, Leaving, NodeMachine, Now};
 use crate::node::start::StartTaskProgress;
-use lote_shared::model::{NodeError, TaskResult};
-use lote_shared::protocol::host::{NodeGrant, NodePhase};
+use lote_types::model::{NodeError, TaskResult};
+use lote_types::protocol::host::{NodeGrant, NodePhase};
 
 /// The prerequisites that a starting node still waits for.
 #[derive(Debug)]

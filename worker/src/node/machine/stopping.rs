@@ -1,8 +1,8 @@
 //! Winds a node down when its worker stops or its machine shuts down.
 
 use super::{Effect, NodeMachine, Now, Work};
-use lote_shared::model::{AttemptOutcome, AttemptRef};
-use lote_shared::protocol::host::NodePhase;
+use lote_types::model::{AttemptOutcome, AttemptRef};
+use lote_types::protocol::host::NodePhase;
 use std::sync::Arc;
 
 impl NodeMachine {

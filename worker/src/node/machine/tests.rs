@@ -4,12 +4,12 @@
 mod directories;
 
 use super::*;
-use lote_shared::model::{
+use lote_types::model::{
     AccountId, Attempt, EnvironmentSetting, FailureInfo, NodeKey, TaskId, TaskKey, TaskResult,
     Timestamp, UserIdentity,
 };
-use lote_shared::protocol::host::{TaskDirectory, TaskLaunch};
-use lote_shared::spec::{StartTask, TaskSpec};
+use lote_types::protocol::host::{TaskDirectory, TaskLaunch};
+use lote_types::spec::{StartTask, TaskSpec};
 
 const NODE: NodeKey = NodeKey(7);
 /// Cluster time minus boot clock.

@@ -10,7 +10,7 @@ use super::{JobHost, handshake, own_name};
 use crate::environment::own_resources;
 use crate::layout::JobNode;
 use anyhow::{Context, bail, ensure};
-use lote_shared::typed::hostlist::sort_key;
+use lote_types::typed::hostlist::sort_key;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 
 use crate::environment::variable;
 use anyhow::{Context, bail};
-use lote_shared::model::PortRange;
+use lote_types::model::PortRange;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::time::Duration;

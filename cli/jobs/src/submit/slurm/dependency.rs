@@ -1,9 +1,9 @@
 //! `--dependency`: reads and shows the dependencies of a job in Slurm's words.
 
-use lote_shared::model::{JobId, JobKey, TaskId};
-use lote_shared::spec::slurm::job_of;
-use lote_shared::spec::{JobDependency, OtherJob, StartConditions, Until};
-use lote_shared::typed::numbers::Numbers;
+use lote_types::model::{JobId, JobKey, TaskId};
+use lote_types::spec::slurm::job_of;
+use lote_types::spec::{JobDependency, OtherJob, StartConditions, Until};
+use lote_types::typed::numbers::Numbers;
 
 /// Slurm's names for the kinds of dependency.
 pub const KINDS: [(&str, Until); 5] = [

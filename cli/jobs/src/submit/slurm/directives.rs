@@ -150,7 +150,7 @@ fn options(words: &[String]) -> impl Iterator<Item = (String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::typed::duration::slurm_seconds;
+    use lote_types::typed::duration::slurm_seconds;
 
     #[test]
     fn lines_are_read_as_by_sbatch() {

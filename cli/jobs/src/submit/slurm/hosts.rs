@@ -1,7 +1,7 @@
 //! `--constraint`, `--nodelist` and `--exclude`: hosts that a job may use.
 
-use lote_shared::model::HostChoice;
-use lote_shared::typed::hostlist;
+use lote_types::model::HostChoice;
+use lote_types::typed::hostlist;
 
 /// Converts `a&b`, `a|b` or `(a|b)&c` into label conditions, all of which a host must meet.
 fn labels(text: &str) -> Result<Vec<String>, String> {

@@ -1,10 +1,10 @@
 //! Reads the rarely used options: mail, priority, deadline, and the defaults for steps.
 
 use super::{Directives, moments};
-use lote_shared::spec::slurm::mail::{Event, Mail};
-use lote_shared::spec::slurm::{RareOptions, priority_of_nice};
-use lote_shared::typed::Memory;
-use lote_shared::typed::duration::slurm_seconds;
+use lote_types::spec::slurm::mail::{Event, Mail};
+use lote_types::spec::slurm::{RareOptions, priority_of_nice};
+use lote_types::typed::Memory;
+use lote_types::typed::duration::slurm_seconds;
 
 /// Slurm's priorities are positive, so its commands add this to Lote's.
 pub const PRIORITY_BASE: i64 = 1_000;

@@ -5,12 +5,12 @@ use super::{Directive, Directives, JobSize, SizeRequest, export, hosts, moments,
 use crate::submit::output::WarningSignal;
 use crate::submit::resources::ResourceOptions;
 use anyhow::{Context, Error, anyhow, bail};
-use lote_shared::model::{HostChoice, Timestamp};
-use lote_shared::spec::process::Limit;
-use lote_shared::spec::slurm::{Array, Order, RareOptions};
-use lote_shared::spec::{Hold, IfNever, StartConditions};
-use lote_shared::typed::duration::slurm_seconds;
-use lote_shared::typed::numbers::Numbers;
+use lote_types::model::{HostChoice, Timestamp};
+use lote_types::spec::process::Limit;
+use lote_types::spec::slurm::{Array, Order, RareOptions};
+use lote_types::spec::{Hold, IfNever, StartConditions};
+use lote_types::typed::duration::slurm_seconds;
+use lote_types::typed::numbers::Numbers;
 
 /// The defaults in which the submitting commands differ.
 #[derive(Debug, Clone, Copy)]

@@ -4,8 +4,8 @@
 use super::{Directive, Directives};
 use crate::submit::resources::{Gpus, Memory, ResourceOptions};
 use anyhow::{anyhow, bail, ensure};
-use lote_shared::model::Ranks;
-use lote_shared::spec::slurm::Order;
+use lote_types::model::Ranks;
+use lote_types::spec::slurm::Order;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,7 @@
 //! Writes a node's file as an entry of a file list (`files-and-storage.md` §7).
 
 use crate::api::batch::json::Object;
-use lote_shared::protocol::files::Properties;
+use lote_types::protocol::files::Properties;
 
 /// The content type of all served files.
 pub const CONTENT_TYPE: &str = "application/octet-stream";

@@ -3,9 +3,9 @@
 use super::{environment, metadata, special};
 use crate::api::batch::json::Object;
 use crate::api::batch::views::JobView;
-use crate::state::TaskCounts;
-use lote_shared::model::{AllTasksAction, TaskFailureAction};
-use lote_shared::spec::JobSpec;
+use lote_core::state::TaskCounts;
+use lote_types::model::{AllTasksAction, TaskFailureAction};
+use lote_types::spec::JobSpec;
 
 /// API versions before this one get task counts only, without slot counts.
 const SLOTS_COUNTED: &str = "2020-09-01";

@@ -3,7 +3,7 @@
 use super::{container_info, failure_info, result_text, start_task, task};
 use crate::api::batch::json::{Object, name_value};
 use crate::api::batch::views::{NodeView, RecentView};
-use lote_shared::model::{NodeState, Others, StartTaskInfo, StartTaskState};
+use lote_types::model::{NodeState, Others, StartTaskInfo, StartTaskState};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 

@@ -3,9 +3,9 @@
 use super::{metadata, packages, start_task};
 use crate::api::batch::json::{Object, name_value};
 use crate::api::batch::views::PoolView;
-use crate::state::autoscale::ScalingRun;
-use lote_shared::model::{AllocationState, FillType, JobOrder, Span};
-use lote_shared::spec::{AutoScale, PoolSpec};
+use lote_core::state::autoscale::ScalingRun;
+use lote_types::model::{AllocationState, FillType, JobOrder, Span};
+use lote_types::spec::{AutoScale, PoolSpec};
 
 /// API versions before this one call slots `maxTasksPerNode`.
 const SLOTS_RENAMED: &str = "2020-09-01";

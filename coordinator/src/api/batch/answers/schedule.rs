@@ -3,7 +3,7 @@
 use super::{job, metadata};
 use crate::api::batch::json::Object;
 use crate::api::batch::views::ScheduleView;
-use lote_shared::model::Recurrence;
+use lote_types::model::Recurrence;
 
 pub fn url(base: &str, id: &str) -> String {
     format!("{base}/jobschedules/{id}")

@@ -7,9 +7,9 @@ use super::{
 };
 use crate::api::batch::json::Object;
 use crate::api::batch::views::{ChoreView, PreparationStatusView};
-use crate::state::{ChorePlace, ChoreRecord};
-use lote_shared::model::{FailureInfo, TaskConstraints, TaskResult, task_directory};
-use lote_shared::spec::{
+use lote_core::state::{ChorePlace, ChoreRecord};
+use lote_types::model::{FailureInfo, TaskConstraints, TaskResult, task_directory};
+use lote_types::spec::{
     AutoPool, JobSpec, ManagerTask, PoolLifetime, PreparationTask, ReleaseTask, TaskSpec,
 };
 

@@ -6,7 +6,7 @@
 
 use crate::api::batch::json::Object;
 use crate::api::batch::views::Stats;
-use lote_shared::model::{Span, Timestamp};
+use lote_types::model::{Span, Timestamp};
 
 fn span(ms: u64) -> Span {
     Span::from_ms(i64::try_from(ms).unwrap_or(i64::MAX))

@@ -6,12 +6,12 @@ use super::{
 };
 use crate::api::batch::json::{Object, Select};
 use crate::api::batch::views::{LastNode, SubtaskView, TaskView, TaskWithSpec};
-use crate::state::{TaskPlace, TaskRecord};
-use lote_shared::model::{
+use lote_core::state::{TaskPlace, TaskRecord};
+use lote_types::model::{
     OutputFile, OutputTo, TaskResult, TaskState, Terminal, Timestamp, UploadCondition, WarnBefore,
     task_directory,
 };
-use lote_shared::spec::TaskSpec;
+use lote_types::spec::TaskSpec;
 
 /// Task properties that are only in the task's spec, which must be read from disk.
 const COLD: [&str; 14] = [

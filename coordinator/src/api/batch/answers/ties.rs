@@ -1,7 +1,7 @@
 //! Writes a task's dependencies and exit conditions as response JSON.
 
 use crate::api::batch::json::Object;
-use lote_shared::model::{DependsOn, ExitCodeRange, ExitConditions, ExitOptions, TaskTies};
+use lote_types::model::{DependsOn, ExitCodeRange, ExitConditions, ExitOptions, TaskTies};
 
 pub fn write(object: &mut Object, ties: &TaskTies) {
     if !ties.depends_on.is_empty() {

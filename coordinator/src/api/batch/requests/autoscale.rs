@@ -2,11 +2,11 @@
 
 use super::{Members, body};
 use crate::api::batch::errors::{Code, Error};
-use crate::autoscale::{Formula, SyntaxError};
-use crate::state::autoscale::{
+use lote_core::autoscale::{Formula, SyntaxError};
+use lote_core::state::autoscale::{
     INTERVAL_DEFAULT_MS, INTERVAL_LEAST_MS, INTERVAL_MOST_MS, ScalingChange,
 };
-use lote_shared::spec::AutoScale;
+use lote_types::spec::AutoScale;
 
 const FORMULA: &str = "autoScaleFormula";
 const INTERVAL: &str = "autoScaleEvaluationInterval";

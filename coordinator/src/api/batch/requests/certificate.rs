@@ -4,7 +4,7 @@ use super::{Members, body};
 use crate::api::batch::errors::Error;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use lote_shared::model::Others;
+use lote_types::model::Others;
 use serde_json::{Value, json};
 
 const DATA_MAX: usize = 10 * 1024;

@@ -5,8 +5,8 @@
 //! has the property; empty at the top.
 
 use crate::api::batch::errors::{Code, Error};
-use crate::state::INSTANCES_MAX;
-use lote_shared::model::{
+use lote_core::state::INSTANCES_MAX;
+use lote_types::model::{
     EnvironmentSetting, InvalidName, JobId, MetadataItem, Recurrence, Span, Terminal, TerminalSize,
     WarnBefore, signal_number,
 };

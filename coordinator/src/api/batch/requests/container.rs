@@ -3,7 +3,7 @@
 
 use super::{Members, checks};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{Container, ContainerSettings, Mount, MountSource, Registry};
+use lote_types::model::{Container, ContainerSettings, Mount, MountSource, Registry};
 use serde_json::{Value, json};
 
 const MOUNTS: &str = "containerHostBatchBindMounts";

@@ -4,12 +4,12 @@ use super::parts::{display_name, environment, metadata, name, retry_count, wall_
 use super::special::SpecialTasks;
 use super::{Members, body, checks, optional_body, pool, special, unread};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{
+use lote_types::model::{
     AllTasksAction, DisableTasks, JobConstraints, JobId, PoolId, TaskFailureAction,
 };
-use lote_shared::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
+use lote_types::spec::{AutoPool, JobPatch, JobSpec, PoolLifetime};
 
-/// Job properties stored as raw JSON ([`Others`](lote_shared::model::Others)). The owner is not
+/// Job properties stored as raw JSON ([`Others`](lote_types::model::Others)). The owner is not
 /// listed: it is derived from the caller.
 const OTHERS: [&str; 5] = ["networkConfiguration", "share", "keep", "hosts", "enableAt"];
 const TERMINATE_REASON_MAX: usize = 1_024;

@@ -4,8 +4,8 @@ use super::{Members, body, optional_body};
 use crate::api::batch::errors::Error;
 use crate::api::batch::files::Logs;
 use crate::api::batch::identity;
-use lote_shared::model::{DeallocationOption, Timestamp};
-use lote_shared::protocol::files::{Login, LoginTerms};
+use lote_types::model::{DeallocationOption, Timestamp};
+use lote_types::protocol::files::{Login, LoginTerms};
 
 /// How long a login stays valid if the request sets no expiry time.
 const LOGIN_MS: u64 = 24 * 3_600_000;

@@ -5,12 +5,12 @@ use super::task::command_line;
 use super::{Members, checks};
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::identity;
-use lote_shared::model::{
+use lote_types::model::{
     ApplicationId, AutoUserScope, ContainerDestination, ElevationLevel, EnvironmentSetting,
     InvalidName, MetadataItem, OutputFile, PackageReference, PackageVersion, ResourceFile,
     ResourceSource, Span, UploadCondition, UserIdentity,
 };
-use lote_shared::spec::StartTask;
+use lote_types::spec::StartTask;
 
 /// Maximum size of a start task as JSON, in characters (`pools-and-nodes.md` §2.2).
 const START_TASK_CHARACTERS_MAX: usize = 32_768;

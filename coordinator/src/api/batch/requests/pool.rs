@@ -4,9 +4,10 @@ use super::container::registry;
 use super::parts::{display_name, metadata, name, packages, start_task};
 use super::{Members, autoscale, body, certificate, unread};
 use crate::api::batch::errors::{Code, Error};
-use crate::state::machines::{self, WHOLE_MACHINE};
-use lote_shared::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
-use lote_shared::spec::{PoolPatch, PoolSpec};
+use lote_core::state::machines;
+use lote_core::state::machines::WHOLE_MACHINE;
+use lote_types::model::{DeallocationOption, FillType, JobOrder, PoolId, Registry, Span};
+use lote_types::spec::{PoolPatch, PoolSpec};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -21,7 +22,7 @@ const USER_NAME_MAX: usize = 20;
 const NAT_POOLS_MAX: usize = 5;
 const MOUNTS_MAX: usize = 10;
 
-/// Pool properties stored as raw JSON ([`Others`](lote_shared::model::Others)) and returned by GET,
+/// Pool properties stored as raw JSON ([`Others`](lote_types::model::Others)) and returned by GET,
 /// even if Lote does not use them (`batch-wire.md` §13).
 const OTHERS: [&str; 12] = [
     "certificateReferences",

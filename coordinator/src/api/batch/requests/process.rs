@@ -3,7 +3,7 @@
 
 use super::{Members, checks};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{OutputTo, Terminal, WarnBefore};
+use lote_types::model::{OutputTo, Terminal, WarnBefore};
 use serde_json::{Map, Value, json};
 
 /// Maximum length of a path in bytes, as on Linux.

@@ -3,8 +3,8 @@
 use super::parts::{display_name, metadata, name};
 use super::{Members, body, checks, job, unread};
 use crate::api::batch::errors::Error;
-use lote_shared::model::{JobId, Recurrence, ScheduleId};
-use lote_shared::spec::{JobSpec, SchedulePatch, ScheduleSpec};
+use lote_types::model::{JobId, Recurrence, ScheduleId};
+use lote_types::spec::{JobSpec, SchedulePatch, ScheduleSpec};
 
 /// JSON pointer to the auto pool in a schedule's body.
 const MADE_POOL: &str = "/jobSpecification/poolInfo/autoPoolSpecification/pool";

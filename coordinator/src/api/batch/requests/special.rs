@@ -7,8 +7,8 @@ use super::process::process;
 use super::task::{CommandSetup, Constraints, command_line, constraints, setup};
 use super::{Members, checks};
 use crate::api::batch::errors::{Code, Error};
-use lote_shared::model::{Container, Others, Span, TaskConstraints, TaskId};
-use lote_shared::spec::{ManagerTask, PreparationTask, ReleaseTask, TaskSpec};
+use lote_types::model::{Container, Others, Span, TaskConstraints, TaskId};
+use lote_types::spec::{ManagerTask, PreparationTask, ReleaseTask, TaskSpec};
 
 /// Maximum and default wall-clock time of a release task.
 const RELEASE_MOST: Span = Span::from_secs(15 * 60);

@@ -9,11 +9,11 @@ use super::process::process;
 use super::ties::ties;
 use super::{Members, body, checks, json};
 use crate::api::batch::errors::{Code, Error};
-use crate::state::command::TaskAdd;
-use lote_shared::model::{
+use lote_core::state::command::TaskAdd;
+use lote_types::model::{
     Container, Others, PackageReference, Span, TaskConstraints, TaskId, Terminal,
 };
-use lote_shared::spec::{MultiInstance, TaskSpec};
+use lote_types::spec::{MultiInstance, TaskSpec};
 use serde_json::{Map, Value};
 
 const TOKEN: &str = "authenticationTokenSettings";

@@ -2,8 +2,8 @@
 
 use super::{job, pool, task};
 use crate::api::batch::errors::{Code, Error};
-use lote_shared::model::*;
-use lote_shared::spec::*;
+use lote_types::model::*;
+use lote_types::spec::*;
 use serde_json::{Value, json};
 
 /// Merges the members of `more` into `base`; `null` removes a member.

@@ -2,7 +2,7 @@
 
 use super::Members;
 use crate::api::batch::errors::{Code, Error};
-use lote_shared::model::{
+use lote_types::model::{
     DependencyAction, DependsOn, ExitCodeRange, ExitConditions, ExitJobAction, ExitOptions, TaskId,
     TaskIdRange, TaskTies,
 };

@@ -7,7 +7,7 @@ use crate::api::batch::errors::Error;
 use crate::api::batch::json::Object;
 use crate::api::batch::lookup;
 use crate::api::batch::response::Answer;
-use crate::state::ApplicationRecord;
+use lote_core::state::ApplicationRecord;
 
 pub async fn list(call: &Call<'_>) -> Result<Answer, Error> {
     let page = collect(call, super::PAGE_MAX, |cluster, after, most| {

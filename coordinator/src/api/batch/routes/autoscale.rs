@@ -8,10 +8,10 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::lookup;
 use crate::api::batch::requests::autoscale as requests;
 use crate::api::batch::response::Answer;
-use crate::leader::scaling::FormulaContext;
-use crate::state::autoscale::ScalingRun;
-use crate::state::{Action, Condition};
-use lote_shared::model::PoolState;
+use lote_core::leader::scaling::FormulaContext;
+use lote_core::state::autoscale::ScalingRun;
+use lote_core::state::{Action, Condition};
+use lote_types::model::PoolState;
 
 pub async fn enable(call: &Call<'_>) -> Result<Answer, Error> {
     let change = requests::enable(&call.body)?;

@@ -9,11 +9,11 @@ use crate::api::batch::lookup::slice;
 use crate::api::batch::requests::certificate as requests;
 use crate::api::batch::response::Answer;
 use crate::api::odata::{Field, Kind, Operators, Value};
-use crate::state::Action;
-use crate::state::certificates::{Certificate, CertificateChange};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
-use lote_shared::model::Others;
+use lote_core::state::Action;
+use lote_core::state::certificates::{Certificate, CertificateChange};
+use lote_types::model::Others;
 
 const FIELDS: [Field; 2] = [
     field("state", Kind::Text, Operators::Equality),

@@ -10,10 +10,10 @@ use crate::api::batch::lookup;
 use crate::api::batch::requests::parts::stays_inside;
 use crate::api::batch::response::{Answer, Body, row};
 use crate::api::odata::{Field, Kind, Operators};
-use crate::state::{Cluster, TaskPlace};
 use futures::StreamExt;
-use lote_shared::model::{NodeKey, task_directory};
-use lote_shared::protocol::files::{Error as FileError, Properties};
+use lote_core::state::{Cluster, TaskPlace};
+use lote_types::model::{NodeKey, task_directory};
+use lote_types::protocol::files::{Error as FileError, Properties};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const FIELDS: [Field; 1] = [field("name", Kind::Text, Operators::Prefix)];
@@ -55,7 +55,7 @@ pub async fn of_task(call: &Call<'_>) -> Result<FileLocation, Error> {
         .ok_or(Code::TaskFilesUnavailable)?;
     let ended = task.record.ended.filter(|_| is_completed);
     let retention_ms = task.record.constraints.retention.as_limit_ms();
-    let over = |ended: lote_shared::model::Timestamp| {
+    let over = |ended: lote_types::model::Timestamp| {
         retention_ms.is_some_and(|ms| ended.plus_ms(ms) < call.now)
     };
     Ok(FileLocation {
@@ -213,7 +213,7 @@ fn parse_range(text: &str) -> Option<Range> {
 /// Checks the two date conditions of a file read. An unmet condition gives 304 or 412.
 fn check_dates(call: &Call, properties: &Properties) -> Result<(), Error> {
     let condition = call.condition()?;
-    let seconds = |time: lote_shared::model::Timestamp| time.0 / 1000;
+    let seconds = |time: lote_types::model::Timestamp| time.0 / 1000;
     let modified = seconds(properties.modified);
     if condition.if_modified_since.is_some_and(|since| modified <= seconds(since)) {
         return Err(Error::not_modified());

@@ -15,9 +15,9 @@ use crate::api::batch::views::JobView;
 use crate::api::native::needs;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::api::versions;
-use crate::state::{Action, Cluster};
-use lote_shared::model::JobId;
-use lote_shared::spec::JobPatch;
+use lote_core::state::{Action, Cluster};
+use lote_types::model::JobId;
+use lote_types::spec::JobPatch;
 
 pub(super) const FIELDS: [Field; 8] = [
     field("id", Kind::Text, Operators::OrderedAndPrefix),

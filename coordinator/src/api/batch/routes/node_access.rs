@@ -7,8 +7,8 @@ use crate::api::batch::lookup;
 use crate::api::batch::requests::node as requests;
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::NodeView;
-use crate::state::Cluster;
-use lote_shared::protocol::files::{Error as FileError, Login};
+use lote_core::state::Cluster;
+use lote_types::protocol::files::{Error as FileError, Login};
 
 async fn node(call: &Call<'_>) -> Result<NodeView, Error> {
     let look = |cluster: &Cluster| {

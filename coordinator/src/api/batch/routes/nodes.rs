@@ -12,9 +12,9 @@ use crate::api::batch::response::Answer;
 use crate::api::batch::views::NodeView;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::auth::rights::Right;
-use crate::state::command::NodeChange;
-use crate::state::{Action, Cluster, PoolRecord};
-use lote_shared::model::{FailureInfo, PoolId};
+use lote_core::state::command::NodeChange;
+use lote_core::state::{Action, Cluster, PoolRecord};
+use lote_types::model::{FailureInfo, PoolId};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -11,10 +11,10 @@ use crate::api::batch::response::{Answer, row};
 use crate::api::batch::views::PoolView;
 use crate::api::odata::{Field, Filter, Kind, Operators, Value};
 use crate::auth::rights::Right;
-use crate::state::Action;
-use crate::state::Outcome;
-use lote_shared::model::PoolId;
-use lote_shared::spec::PoolPatch;
+use lote_core::state::Action;
+use lote_core::state::Outcome;
+use lote_types::model::PoolId;
+use lote_types::spec::PoolPatch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -131,7 +131,7 @@ pub async fn get(call: &Call<'_>) -> Result<Answer, Error> {
 }
 
 pub async fn exists(call: &Call<'_>) -> Result<Answer, Error> {
-    let read = |cluster: &crate::state::Cluster| {
+    let read = |cluster: &lote_core::state::Cluster| {
         lookup::pool_record(cluster, call.account, call.parameter(0)).map(|record| record.version)
     };
     let version = call.read(read).await??;

@@ -11,10 +11,10 @@ use crate::api::batch::requests::schedule as requests;
 use crate::api::batch::response::Answer;
 use crate::api::batch::views::{JobView, ScheduleView};
 use crate::api::odata::{Field, Kind, Operators};
-use crate::state::command::ScheduleChange;
-use crate::state::{Action, Cluster};
-use lote_shared::model::{ScheduleId, UserIdentity};
-use lote_shared::spec::{JobSpec, SchedulePatch};
+use lote_core::state::command::ScheduleChange;
+use lote_core::state::{Action, Cluster};
+use lote_types::model::{ScheduleId, UserIdentity};
+use lote_types::spec::{JobSpec, SchedulePatch};
 
 const FIELDS: [Field; 8] = [
     field("id", Kind::Text, Operators::OrderedAndPrefix),

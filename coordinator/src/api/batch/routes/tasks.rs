@@ -14,14 +14,15 @@ use crate::api::native::needs::only_for_operators;
 use crate::api::native::pool_rules::needs_an_operator;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::auth::rights::{Right, may};
-use crate::state::command::{self, SIZE_MAX, TaskAdd};
-use crate::state::reply::Version;
-use crate::state::{
+use lote_core::state::command;
+use lote_core::state::command::{SIZE_MAX, TaskAdd};
+use lote_core::state::reply::Version;
+use lote_core::state::{
     Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, keys,
 };
-use lote_shared::model::{Attempt, TaskId, Usage};
-use lote_shared::protocol::codec;
-use lote_shared::spec::TaskSpec;
+use lote_types::model::{Attempt, TaskId, Usage};
+use lote_types::protocol::codec;
+use lote_types::spec::TaskSpec;
 use std::cell::OnceCell;
 
 const FIELDS: [Field; 10] = [
@@ -346,7 +347,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Answer, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lote_shared::model::Span;
+    use lote_types::model::Span;
 
     fn task(command_bytes: usize) -> TaskAdd {
         let body = serde_json::json!({"id": "t", "commandLine": "x".repeat(command_bytes)});

@@ -8,9 +8,9 @@ use crate::api::batch::json::Object;
 use crate::api::batch::lookup;
 use crate::api::batch::response::Answer;
 use crate::api::odata::{Field, Kind, Operators};
-use crate::scheduling::{Catalogue, cores_of};
-use crate::state::{Cluster, NodeRecord, PoolRecord};
-use lote_shared::model::{PoolId, Span, Timestamp};
+use lote_core::scheduling::{Catalogue, cores_of};
+use lote_core::state::{Cluster, NodeRecord, PoolRecord};
+use lote_types::model::{PoolId, Span, Timestamp};
 
 const FIELDS: [Field; 1] = [field("poolId", Kind::Text, Operators::OrderedAndPrefix)];
 /// Length of a usage interval in milliseconds. As on Azure, a request without times gets the last

@@ -2,7 +2,7 @@
 //! are exact, and the members that the newest clients need are present.
 
 use super::{Presence, Schema, Type};
-use lote_shared::model::{Span, Timestamp};
+use lote_types::model::{Span, Timestamp};
 use serde_json::Value;
 
 /// Lists the schema violations of `value` as a response of type `model`. `all` means that `$select`

@@ -1,8 +1,8 @@
 //! Files of tasks and nodes.
 
 use super::server::{Server, conforms};
-use crate::state::testing::{World, killed, task_add};
-use lote_shared::model::Span;
+use lote_core::state::testing::{World, killed, task_add};
+use lote_types::model::Span;
 use serde_json::{Value, json};
 
 /// Creates a task that ran and has files, and a task that never ran.

@@ -2,11 +2,11 @@
 
 use super::server::{Server, conforms};
 use crate::pools::old_jobs::sweep;
-use crate::state::Action;
-use crate::state::blobs::BlobAction;
-use crate::state::testing::{ACCOUNT, START, World, exited, job_spec};
-use lote_shared::model::{FILES_METADATA, MetadataItem};
-use lote_shared::protocol::host::{AttemptEnd, AttemptReport};
+use lote_core::state::Action;
+use lote_core::state::blobs::BlobAction;
+use lote_core::state::testing::{ACCOUNT, START, World, exited, job_spec};
+use lote_types::model::{FILES_METADATA, MetadataItem};
+use lote_types::protocol::host::{AttemptEnd, AttemptReport};
 use serde_json::{Value, json};
 
 #[actix_rt::test]
@@ -226,9 +226,9 @@ async fn old_jobs_are_deleted_with_files_that_no_other_names() {
     let common = "lote-files-common";
     let hers = "lote-files-hers";
     for (name, owner) in [(own, None), (common, None), ("thesis", None), (hers, Some("ann"))] {
-        let metadata = crate::state::blobs::owners::own(
+        let metadata = lote_core::state::blobs::owners::own(
             Vec::new(),
-            owner.map(lote_shared::model::Owner::named).as_ref(),
+            owner.map(lote_types::model::Owner::named).as_ref(),
         );
         w.ok(Action::Blob(Box::new(BlobAction::ContainerCreate {
             name: name.to_owned(),

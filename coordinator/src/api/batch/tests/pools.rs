@@ -1,7 +1,7 @@
 //! Pools and nodes.
 
 use super::server::{Server, conforms};
-use crate::state::testing::World;
+use lote_core::state::testing::World;
 use serde_json::{Value, json};
 
 pub fn pool_body(id: &str) -> Value {

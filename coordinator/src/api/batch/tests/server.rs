@@ -3,10 +3,10 @@
 use crate::api::batch::files::{Content, Listing, Logs, NodeFiles};
 use crate::api::batch::schema::{check, schema};
 use crate::api::batch::{BatchApi, service};
-use crate::api::native::{self, Metrics, Ops};
+use crate::api::native::monitoring::Monitoring;
+use crate::api::native::{self, Metrics};
 use crate::auth::{encode_signature, query_pairs, sign};
 use crate::engine::{Engine, direct};
-use crate::state::testing::World;
 use crate::store::{self, Store, Write};
 use actix_web::dev::ServiceResponse;
 use actix_web::http::Method;
@@ -14,8 +14,9 @@ use actix_web::{App, test};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use lote_shared::model::{NodeKey, Timestamp};
-use lote_shared::protocol::files::{Entry, Error, Login, Properties};
+use lote_core::state::testing::World;
+use lote_types::model::{NodeKey, Timestamp};
+use lote_types::protocol::files::{Entry, Error, Login, Properties};
 use parking_lot::RwLock;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -293,10 +294,13 @@ impl Server {
     ) -> Answer {
         let leads = crate::leadership::Leadership { is_ours: true, ..Default::default() };
         let leadership = tokio::sync::watch::channel(leads).1;
-        let ops =
-            Ops { engine: self.engine.clone(), metrics: self.api.metrics.clone(), leadership };
+        let ops = Monitoring {
+            engine: self.engine.clone(),
+            metrics: self.api.metrics.clone(),
+            leadership,
+        };
         let app = App::new()
-            .configure(|config| native::service(config, ops))
+            .configure(|config| native::monitoring::service(config, ops))
             .configure(|config| service(config, self.api.clone()));
         let app = test::init_service(app).await;
         let mut request = test::TestRequest::with_uri(target)

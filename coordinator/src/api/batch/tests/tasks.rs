@@ -1,9 +1,9 @@
 //! Tasks: adding, reading, listing, ending.
 
 use super::server::{Server, conforms};
-use crate::state::Action;
-use crate::state::testing::{World, pool_spec, task_add};
-use lote_shared::spec::PoolSpec;
+use lote_core::state::Action;
+use lote_core::state::testing::{World, pool_spec, task_add};
+use lote_types::spec::PoolSpec;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -5,10 +5,6 @@ use crate::auth::bearer::{Bearer, Container};
 use crate::data::backend::{AccountAccess, Backend};
 use crate::data::storage::Storage;
 use crate::engine::Unavailable;
-use crate::state::access::Rights;
-use crate::state::audit::Agent;
-use crate::state::blobs::{BlobAction, Blobs};
-use crate::state::{Batch, Reply, Stamp};
 use actix_web::body::to_bytes;
 use actix_web::dev::ServiceResponse;
 use actix_web::http::header::HeaderMap;
@@ -18,8 +14,12 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
+use lote_core::state::access::Rights;
+use lote_core::state::audit::Agent;
+use lote_core::state::blobs::{BlobAction, Blobs};
+use lote_core::state::{Batch, Reply, Stamp};
 use lote_shared::chunks::ChunkStore;
-use lote_shared::model::{AccountId, JobKey, Producer, Timestamp};
+use lote_types::model::{AccountId, JobKey, Producer, Timestamp};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ pub struct Local {
 
 #[async_trait]
 impl Backend for Local {
-    fn version(&self) -> crate::state::ClusterVersion {
-        crate::state::ClusterVersion::V11
+    fn version(&self) -> lote_core::state::ClusterVersion {
+        lote_core::state::ClusterVersion::V11
     }
 
     fn account(&self, name: &str) -> Option<AccountAccess> {
@@ -107,7 +107,7 @@ impl Backend for Local {
                 .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
                 .is_ok()
         {
-            return Ok(Err(crate::state::RefusalCode::Fenced.into()));
+            return Ok(Err(lote_core::state::RefusalCode::Fenced.into()));
         }
         let reply = blobs.apply(Stamp { index: 1, now }, account, &action, &mut batch);
         match self.unanswered.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
@@ -125,7 +125,7 @@ impl Backend for Local {
         _: String,
         _: BlobAction,
     ) -> Result<Reply, Unavailable> {
-        Ok(Err(crate::state::RefusalCode::Fenced.into()))
+        Ok(Err(lote_core::state::RefusalCode::Fenced.into()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::rig::{KEY, Rig, hmac};
 use crate::auth::blob::sas::{ContainerSas, sign_container};
-use lote_shared::model::Timestamp;
+use lote_types::model::Timestamp;
 
 pub fn sas(rig: &Rig, permissions: &str) -> String {
     let expiry = Timestamp(rig.now().0 + 60_000);

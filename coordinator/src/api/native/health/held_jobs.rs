@@ -1,9 +1,9 @@
 //! Describes the jobs that the cluster itself holds.
 
 use crate::restored::RELEASE;
-use crate::state::{Cluster, JobRecord};
-use lote_shared::model::AccountId;
-use lote_shared::spec::ClusterHold;
+use lote_core::state::{Cluster, JobRecord};
+use lote_types::model::AccountId;
+use lote_types::spec::ClusterHold;
 
 /// How many jobs a sentence names.
 const NAMED_MAX: usize = 10;

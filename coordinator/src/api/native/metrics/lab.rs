@@ -3,8 +3,8 @@
 
 use super::{gauge_value, register};
 use crate::api::native::status::host_state;
-use crate::state::{Cluster, HostRecord, HostState};
-use lote_shared::model::{GpuTrouble, Timestamp};
+use lote_core::state::{Cluster, HostRecord, HostState};
+use lote_types::model::{GpuTrouble, Timestamp};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -127,9 +127,9 @@ fn add_queue(registry: &mut Registry, cluster: &Cluster, now: Timestamp) {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::state::Action;
-    use crate::state::testing::World;
-    use lote_shared::model::Resources;
+    use lote_core::state::Action;
+    use lote_core::state::testing::World;
+    use lote_types::model::Resources;
 
     /// The gauges of a cluster that has a sample of each.
     pub fn sample() -> String {

@@ -6,13 +6,13 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, SignedJson};
 use crate::api::native::refuse;
 use crate::auth::rights::{Right, Thing};
-use crate::state::command::Condition;
-use crate::state::{Action, Cluster, JobRecord};
 use actix_web::{HttpResponse, web};
 use futures::{StreamExt, stream};
 use lote_api::filter::{Cancellation, Cancelled, JobFilter};
-use lote_shared::model::{JobKey, JobState};
-use lote_shared::spec::slurm::ELEMENT_NUMBERS;
+use lote_core::state::command::Condition;
+use lote_core::state::{Action, Cluster, JobRecord};
+use lote_types::model::{JobKey, JobState};
+use lote_types::spec::slurm::ELEMENT_NUMBERS;
 
 /// Maximum number of jobs for one request, so that the request ends within seconds.
 const JOBS_MAX: usize = 20_000;

@@ -6,9 +6,10 @@
 use crate::api::batch::Caller;
 use crate::api::native::jobs::standing;
 use crate::engine::Engine;
-use crate::state::{self, Cluster, JobRecord, NOT_YET};
 use lote_api::filter::{Cursor, JobFilter};
-use lote_shared::model::{JobId, JobKey, JobState, Timestamp};
+use lote_core::state;
+use lote_core::state::{Cluster, JobRecord, NOT_YET};
+use lote_types::model::{JobId, JobKey, JobState, Timestamp};
 use std::ops::ControlFlow;
 
 /// Number of job numbers looked up per hold of the state's lock.

@@ -3,7 +3,7 @@
 use crate::api::batch::errors::Error;
 use crate::api::batch::requests::checks;
 use lote_api::submission::Store;
-use lote_shared::model::{
+use lote_types::model::{
     ContainerDestination, OutputFile, ResourceFile, ResourceSource, UploadCondition,
 };
 

@@ -8,11 +8,11 @@ use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{BatchApi, Caller, lookup};
 use crate::api::native::refuse;
 use crate::api::retries::{self, RunKind};
-use crate::state::{Cluster, ClusterVersion, JobRecord};
 use actix_web::{HttpResponse, web};
 use lote_api::submission::NextRun;
-use lote_shared::model::JobState;
-use lote_shared::spec::JobSpec;
+use lote_core::state::{Cluster, ClusterVersion, JobRecord};
+use lote_types::model::JobState;
+use lote_types::spec::JobSpec;
 
 /// The properties that later runs inherit from the job's first run.
 const INHERITED: [&str; 2] = ["share", "keep"];

@@ -14,13 +14,13 @@ use crate::api::native::people::{self, VouchedRequest};
 use crate::api::native::refuse;
 use crate::auth::rights::{Right, Thing, Who};
 use crate::pools::old_jobs::files_in;
-use crate::state::command::ScheduleChange;
-use crate::state::{Action, Cluster, ClusterVersion, Condition, ScheduleRecord};
 use actix_web::{HttpResponse, web};
 use lote_api::schedule::{ScheduleReceipt, ScheduleSubmission, ScheduleTimes, UnfitOption};
 use lote_api::submission::{Notification, Submission};
-use lote_shared::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
-use lote_shared::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
+use lote_core::state::command::ScheduleChange;
+use lote_core::state::{Action, Cluster, ClusterVersion, Condition, ScheduleRecord};
+use lote_types::model::{AccountId, IfCutOff, Person, Recurrence, ScheduleId, Timestamp};
+use lote_types::spec::{JobSpec, ManagerTask, SchedulePatch, ScheduleSpec};
 use serde_json::Value;
 
 pub(super) async fn post(

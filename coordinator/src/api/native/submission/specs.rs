@@ -4,24 +4,24 @@ use super::template;
 use crate::api::batch::access;
 use crate::api::batch::errors::Error;
 use crate::auth::rights::Who;
-use crate::state::Cluster;
-use crate::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
 use lote_api::submission::{Notification, SINGLE_TASKS_MAX, Submission, Tasks};
-use lote_shared::model::{
+use lote_core::state::Cluster;
+use lote_core::state::command::{FirstTasks, SteppedRange, TaskAdd, TaskArray, WholeJob};
+use lote_types::model::{
     AccountId, AllTasksAction, EnvironmentSetting, FaultRules, IfCutOff, JobEnd, JobId,
     MetadataItem, NOTIFY_METADATA, OutputTo, Person, ResourceSource, TaskId,
 };
-use lote_shared::protocol::folder::FOLDER_PROTOCOL;
-use lote_shared::protocol::results::RESULTS_PROTOCOL;
-use lote_shared::spec::folder::{Awaited, Snapshot};
-use lote_shared::spec::process::Process;
-use lote_shared::spec::slurm::Order;
-use lote_shared::spec::slurm::mail::Event;
-use lote_shared::spec::{JobSpec, TaskSpec};
-use lote_shared::typed::lists::{Entry, fill_plain};
-use lote_shared::typed::numbers::Range;
-use lote_shared::typed::shell;
-use lote_shared::versions::process::to_shell_line;
+use lote_types::protocol::folder::FOLDER_PROTOCOL;
+use lote_types::protocol::results::RESULTS_PROTOCOL;
+use lote_types::spec::folder::{Awaited, Snapshot};
+use lote_types::spec::process::Process;
+use lote_types::spec::slurm::Order;
+use lote_types::spec::slurm::mail::Event;
+use lote_types::spec::{JobSpec, TaskSpec};
+use lote_types::typed::lists::{Entry, fill_plain};
+use lote_types::typed::numbers::Range;
+use lote_types::typed::shell;
+use lote_types::versions::process::to_shell_line;
 
 /// The environment variable that gives a task its array index.
 pub const INDEX: &str = "LOTE_ARRAY_INDEX";

@@ -6,17 +6,17 @@ use crate::api::batch::requests::checks;
 use crate::api::batch::requests::task::{CommandSetup, MULTI_INSTANCE};
 use crate::api::native::people;
 use crate::auth::rights::Who;
-use crate::state::command::TaskAdd;
-use crate::state::people::SHARE;
 use lote_api::submission::{Submission, Tasks};
-use lote_shared::model::{
+use lote_core::state::command::TaskAdd;
+use lote_core::state::people::SHARE;
+use lote_types::model::{
     Container, ContainerSettings, FILES_METADATA, MetadataItem, Others, Person, PoolId, Span,
     TaskConstraints, TaskId, TaskTies, Terminal, WarnBefore,
 };
-use lote_shared::spec::process::Process;
-use lote_shared::spec::slurm::GATHER;
-use lote_shared::spec::{JobSpec, MultiInstance, TaskSpec};
-use lote_shared::typed::shell;
+use lote_types::spec::process::Process;
+use lote_types::spec::slurm::GATHER;
+use lote_types::spec::{JobSpec, MultiInstance, TaskSpec};
+use lote_types::typed::shell;
 use serde_json::json;
 
 /// Maximum size of the variables in bytes, because no log command can hold more.

@@ -4,14 +4,14 @@
 use super::JobWriter;
 use super::specs::Specs;
 use crate::api::batch::errors::{Code, Error};
-use crate::state::command::{FirstTasks, WholeJob};
-use crate::state::{Action, ClusterVersion, Condition};
 use lote_api::submission::Submission;
-use lote_shared::model::{
+use lote_core::state::command::{FirstTasks, WholeJob};
+use lote_core::state::{Action, ClusterVersion, Condition};
+use lote_types::model::{
     AllTasksAction, DisableTasks, FaultRules, IfCutOff, JobEnd, JobId, UserIdentity,
 };
-use lote_shared::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
-use lote_shared::versions::process::to_shell_line;
+use lote_types::spec::{IfNever, JobDependency, JobSpec, OtherJob, StartConditions, Until};
+use lote_types::versions::process::to_shell_line;
 
 /// Maximum size of an array from `sbatch`. Its tasks are stored one by one, since each has its own
 /// output file in its command line.

@@ -9,14 +9,15 @@ mod lab;
 mod scheduling;
 mod upkeep;
 
-use crate::state::invariants::Watch;
-use crate::state::keys::{self, Table};
-use crate::state::preemption::PREEMPTED_AFTER_MS;
-use crate::state::testing::*;
-use crate::state::{Action, ClusterVersion, RefusalCode};
 use lab::{Lab, cores, preemptible};
-use lote_shared::model::*;
-use lote_shared::spec::PoolRulesPatch;
+use lote_core::state::invariants::Watch;
+use lote_core::state::keys;
+use lote_core::state::keys::Table;
+use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, ClusterVersion, RefusalCode};
+use lote_types::model::*;
+use lote_types::spec::PoolRulesPatch;
 
 /// These parts run before and after the raise, so that the log holds both sides of each rule.
 const CHANGED_RULES: &[fn(&mut World)] = &[

@@ -129,7 +129,7 @@ fn directories_of_tasks_that_nobody_knows_any_more_go() {
 #[test]
 fn a_full_disk_gives_up_only_kept_output_that_is_older_than_the_default_retention() {
     const DAY_MS: u64 = 86_400_000;
-    let kept_ms = lote_shared::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
+    let kept_ms = lote_types::model::TaskConstraints::KEPT_RETENTION.as_limit_ms().unwrap();
     let mut retention = Retention::default();
     let now = Timestamp(EPOCH);
     // Four directories: two of kept jobs (30 days and 1 day old), one with an ordinary expiry, and

@@ -2,8 +2,8 @@ use super::super::{job, schedule, task};
 use crate::api::batch::answers::job as answers;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::json::{Select, object};
-use lote_shared::model::{ApplicationId, PackageReference, PackageVersion, Span};
-use lote_shared::spec::{AutoPool, PoolLifetime};
+use lote_types::model::{ApplicationId, PackageReference, PackageVersion, Span};
+use lote_types::spec::{AutoPool, PoolLifetime};
 use serde_json::{Value, json};
 
 fn pool() -> Value {
@@ -42,7 +42,7 @@ fn reference(application: &str, version: Option<&str>) -> PackageReference {
     }
 }
 
-fn add(body: &Value) -> Result<lote_shared::spec::JobSpec, Error> {
+fn add(body: &Value) -> Result<lote_types::spec::JobSpec, Error> {
     job::add(body.to_string().as_bytes())
 }
 
@@ -95,7 +95,7 @@ fn what_a_client_reads_it_can_send_back() {
     read.as_object_mut().unwrap().remove("id");
     let body = json!({"id": "s", "schedule": {}, "jobSpecification": read});
     let job = schedule::add(body.to_string().as_bytes()).unwrap().job;
-    assert_eq!(lote_shared::spec::JobSpec { id: spec.id.clone(), ..job }, spec);
+    assert_eq!(lote_types::spec::JobSpec { id: spec.id.clone(), ..job }, spec);
 }
 
 #[test]

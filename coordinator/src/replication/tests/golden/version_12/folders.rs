@@ -2,16 +2,16 @@
 
 use super::is_raised;
 use super::lab::{Lab, cores, submit};
-use crate::state::blobs::{BlobAction, Headers};
-use crate::state::folders::CONTAINERS;
-use crate::state::testing::*;
-use crate::state::{Action, Condition, RefusalCode};
+use lote_core::state::blobs::{BlobAction, Headers};
+use lote_core::state::folders::CONTAINERS;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Condition, RefusalCode};
 use lote_shared::chunks::{Manifest, Position, Tree, tree};
-use lote_shared::model::*;
-use lote_shared::protocol::delivery::Delivery;
-use lote_shared::protocol::results::{ResultFacts, ResultKind, ResultTicket};
-use lote_shared::spec::JobSpec;
-use lote_shared::spec::folder::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
+use lote_types::model::*;
+use lote_types::protocol::delivery::Delivery;
+use lote_types::protocol::results::{ResultFacts, ResultKind, ResultTicket};
+use lote_types::spec::JobSpec;
+use lote_types::spec::folder::{FolderIdentity, NOT_STORED, SentTree, Snapshot};
 
 pub const DISK_FULL: &str = "the disk is full";
 const MIB: u64 = 1 << 20;

@@ -3,11 +3,11 @@
 use super::folders::{DISK_FULL, not_stored, with_snapshot};
 use super::lab::{Lab, MACHINE, cores, failure_line, rejoin};
 use super::{check, count_rows, is_raised};
-use crate::state::keys::Table;
-use crate::state::testing::*;
-use crate::state::{Action, Outcome, SubtaskRecord};
-use lote_shared::model::*;
-use lote_shared::spec::JobSpec;
+use lote_core::state::keys::Table;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Outcome, SubtaskRecord};
+use lote_types::model::*;
+use lote_types::spec::JobSpec;
 
 const SHUT_DOWN: AttemptOutcome =
     AttemptOutcome::Interrupted { exit_code: Some(143), cause: RestartCause::HostRestarted };

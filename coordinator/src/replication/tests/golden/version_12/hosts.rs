@@ -2,12 +2,12 @@
 
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
-use crate::state::command::{CursorKey, NodeChange};
-use crate::state::keys::Table;
-use crate::state::testing::*;
-use crate::state::{Action, RefusalCode};
-use lote_shared::model::*;
-use lote_shared::spec::ClusterHold;
+use lote_core::state::command::{CursorKey, NodeChange};
+use lote_core::state::keys::Table;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, RefusalCode};
+use lote_types::model::*;
+use lote_types::spec::ClusterHold;
 
 /// One letter for each host: `.` in service, `d` drained for now, `D` drained until an operator
 /// acts.

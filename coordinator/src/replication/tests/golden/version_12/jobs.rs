@@ -3,12 +3,13 @@
 use super::folders::{DISK_FULL, not_stored};
 use super::lab::{Lab, cores, failure_line, submit};
 use super::{check, count_rows, is_raised};
-use crate::state::command::ScheduleChange;
-use crate::state::keys::{self, Table};
-use crate::state::testing::*;
-use crate::state::{Action, Condition, INTERNAL_FAULTS_MAX};
-use lote_shared::model::*;
-use lote_shared::spec::*;
+use lote_core::state::command::ScheduleChange;
+use lote_core::state::keys;
+use lote_core::state::keys::Table;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Condition, INTERNAL_FAULTS_MAX};
+use lote_types::model::*;
+use lote_types::spec::*;
 
 pub fn eligible(w: &mut World) {
     let (lab, []) = Lab::new(w, "eligible");

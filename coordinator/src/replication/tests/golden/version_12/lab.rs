@@ -1,13 +1,13 @@
 //! Gives each part of the history its own pool, machines and people, so that the parts do not
 //! affect each other.
 
-use crate::state::machines::SLOTS_MAX;
-use crate::state::testing::*;
-use crate::state::{Action, Condition};
-use lote_shared::model::*;
-use lote_shared::protocol::host::PROTOCOL_LABEL;
-use lote_shared::spec::folder::MOUNTS_LABEL;
-use lote_shared::spec::{JobPatch, JobSpec, PoolRulesPatch, PoolSpec};
+use lote_core::state::machines::SLOTS_MAX;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Condition};
+use lote_types::model::*;
+use lote_types::protocol::host::PROTOCOL_LABEL;
+use lote_types::spec::folder::MOUNTS_LABEL;
+use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch, PoolSpec};
 
 pub const MACHINE: Resources = Resources { cores: 4, memory_mib: 8_192, gpus: 2 };
 const WORKER_PROTOCOL: u32 = 12;

@@ -2,13 +2,14 @@
 
 use super::lab::{Lab, MACHINE, cores, preemptible, submit};
 use super::{check, count_rows, is_raised};
-use crate::state::command::{FirstTasks, WholeJob};
-use crate::state::keys::{self, Table};
-use crate::state::preemption::PREEMPTED_AFTER_MS;
-use crate::state::testing::*;
-use crate::state::{Action, Event};
-use lote_shared::model::*;
-use lote_shared::spec::{JobPatch, JobSpec, PoolRulesPatch};
+use lote_core::state::command::{FirstTasks, WholeJob};
+use lote_core::state::keys;
+use lote_core::state::keys::Table;
+use lote_core::state::preemption::PREEMPTED_AFTER_MS;
+use lote_core::state::testing::*;
+use lote_core::state::{Action, Event};
+use lote_types::model::*;
+use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch};
 
 pub fn limit_cores(w: &mut World, each: Option<u32>) {
     w.ok(Action::LimitEach { name: "cores".to_owned(), each });

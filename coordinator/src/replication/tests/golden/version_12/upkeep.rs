@@ -3,14 +3,14 @@
 
 use super::lab::{Lab, MACHINE, cores, rejoin};
 use super::{check, count_rows, is_raised};
-use crate::state::keys::Table;
-use crate::state::members::history::{HISTORY_MAX, HostEvent};
-use crate::state::testing::*;
-use crate::state::{
+use lote_core::state::keys::Table;
+use lote_core::state::members::history::{HISTORY_MAX, HostEvent};
+use lote_core::state::testing::*;
+use lote_core::state::{
     Action, ClusterSettings, Condition, HostRecord, MembershipCode, RefusalCode, Replacing,
     TokenClaim,
 };
-use lote_shared::model::*;
+use lote_types::model::*;
 
 fn host_of(w: &World, node: NodeKey) -> HostRecord {
     w.cluster.host(w.node(node).host).unwrap().clone()
