@@ -1,6 +1,6 @@
-//! Attributes changes to their callers for the audit log ([`lote_core::state::audit`]). A task-local
-//! variable holds the caller of the current API request, and most changes proposed for the request
-//! record that caller.
+//! Attributes changes to their callers for the audit log ([`lote_core::state::audit`]). A
+//! task-local variable holds the caller of the current API request, and most changes proposed for
+//! the request record that caller.
 //!
 //! Adding tasks and writing blobs are not audited: they are too frequent, and add little to the
 //! job's or container's entry.

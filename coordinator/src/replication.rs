@@ -53,7 +53,8 @@ pub use payload::Payload;
 pub use peers::forward::{EngineAnswer, EngineQuestion, Forwarded};
 pub use peers::transport::{Links, Transport};
 pub use replica::{MemberStatus, Replica, Role, Status};
-pub use skew::{OFF_MS as CLOCK_OFF_MS, watch::Clocks};
+pub use skew::OFF_MS as CLOCK_OFF_MS;
+pub use skew::watch::Clocks;
 pub use types::{Member, MemberId, Replies, TypeConfig, Types};
 
 use self::apply::{applier, snapshot};

@@ -6,15 +6,12 @@
 //! They appear in `lote status`, and the leader includes them in its proposal to raise the version,
 //! so that the state machine can check it. The rules are in [`lote_core::state::version`].
 
-use crate::clock;
-use crate::conditions;
 use crate::engine::Engine;
 use crate::leadership::Leadership;
-use crate::replication;
+use crate::{clock, conditions, replication};
 use futures::future::join_all;
-use lote_core::state::version;
 use lote_core::state::version::{SupportedVersions, UpgradePlan, prospect};
-use lote_core::state::{Action, ClusterVersion, keys};
+use lote_core::state::{Action, ClusterVersion, keys, version};
 use lote_shared::network::{Incoming, Network, PeerId, Protocol};
 use lote_types::protocol::build::Build;
 use lote_types::protocol::condition::Condition;

@@ -9,9 +9,8 @@ use crate::file_names::as_text;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 /// The search stops after this many matches.
 const MATCHES_MAX: usize = 100_000;

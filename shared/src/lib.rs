@@ -28,5 +28,6 @@ pub mod pass;
 pub mod protocol;
 pub mod sparse;
 pub mod trust;
+pub mod tty;
 pub mod turns;
 pub mod voucher;

@@ -50,6 +50,12 @@ pub fn kernel() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
+/// Whether set-user-ID programs in this folder have no effect.
+pub fn is_nosuid(folder: &std::path::Path) -> bool {
+    rustix::fs::statvfs(folder)
+        .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,10 +3,9 @@
 //! A program usually trusts only its configured bundle, so with the cluster's CA alone it would
 //! reject every other site.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::{fs, io};
 
 /// The maximum plausible size of a CA bundle.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;

@@ -18,10 +18,9 @@ use crate::world::{
 };
 use lote_core::state::Cluster;
 use lote_types::model::Timestamp;
-use lote_types::protocol::codec;
 use lote_types::protocol::host::{Frame, Hello, HostMessage, LeaderMessage, Welcome};
 use lote_types::protocol::session::Resume;
-use lote_types::protocol::swarm;
+use lote_types::protocol::{codec, swarm};
 use serde::Serialize;
 
 /// Cluster time at the beginning of a run.

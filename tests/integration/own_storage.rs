@@ -14,12 +14,12 @@ use lote_types::model::{
     ResourceFile, ResourceSource, TaskKey, UploadCondition,
 };
 use lote_worker::attempt::fetch::fetch_all;
-use lote_worker::attempt::http::{HttpStore, Limits};
-use lote_worker::attempt::own::OwnStore;
-use lote_worker::attempt::transfer::{Error, FileToFetch, Retries, Sink, Source};
 use lote_worker::attempt::upload::{Reader, UploadContext, upload_all};
-use lote_worker::layout::TaskLayout;
-use lote_worker::swarm::{Rates, Swarm};
+use lote_worker::disk::layout::TaskLayout;
+use lote_worker::transfer::http::{HttpStore, Limits};
+use lote_worker::transfer::own::OwnStore;
+use lote_worker::transfer::swarm::{Rates, Swarm};
+use lote_worker::transfer::{Error, FileToFetch, Retries, Sink, Source};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;

@@ -6,7 +6,7 @@ use lote_shared::chunks::{CHUNK, ChunkId, ChunkStore, FileWriter, Manifest, Posi
 use lote_shared::network::{Config, Identity, Multiaddr, Network, PeerId, Protocol, Role, Stream};
 use lote_shared::protocol::data;
 use lote_types::protocol::swarm::{Request, Response, UNIT_FOLLOWS};
-use lote_worker::swarm::{Bundle, Rates, Swarm};
+use lote_worker::transfer::swarm::{Bundle, Rates, Swarm};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

@@ -1,15 +1,15 @@
 //! The context that a host's actors share. It holds no state of a node or an attempt.
 
-use crate::address::AnnouncedAddress;
-use crate::attempt::transfer::{Retries, Sink, Source};
-use crate::clock::Clock;
+use crate::disk::layout::NodeLayout;
 use crate::folders::Folders;
 use crate::hooks::HookRunner;
-use crate::known_folders::KnownFolders;
-use crate::layout::NodeLayout;
 use crate::machine::Machine;
-use crate::outgoing::Outgoing;
+use crate::machine::address::AnnouncedAddress;
+use crate::machine::clock::Clock;
+use crate::machine::known_folders::KnownFolders;
+use crate::session::outgoing::Outgoing;
 use crate::terminals::Terminals;
+use crate::transfer::{Retries, Sink, Source};
 use crate::users::TaskUsers;
 use crate::users::here::People;
 use actix::dev::ToEnvelope;

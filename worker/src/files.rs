@@ -1,39 +1,33 @@
-//! Serves the files of this host's nodes to coordinators (`protocol::files`; spec
-//! `files-and-storage.md` §7), and their other requests about a node: [`crate::logs`],
-//! [`crate::logins`].
+//! Reads, lists and deletes the files of this host's nodes (`files-and-storage.md` §7).
 //!
-//! Every path is opened relative to a descriptor of the node's root ([`crate::beneath`]). The open
-//! itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to the tree
-//! concurrently. Other symlinks are followed, but a task's symlinks must stay in its own directory,
-//! where only files that the task could read are served. Deletion never follows a final symlink.
+//! Every path is opened relative to a descriptor of the node's root ([`crate::disk::beneath`]). The
+//! open itself refuses `..`, absolute paths and symlinks that lead out, whatever a task does to the
+//! tree concurrently. Other symlinks are followed, but a task's symlinks must stay in its own
+//! directory, where only files that the task could read are served. Deletion never follows a final
+//! symlink.
 //!
 //! A file that is not on the disk may be in a [pack](packs), and is then served from there.
 
+pub mod kept_logs;
 mod listing;
+pub mod log;
+pub mod logs;
 mod pack;
 mod packing;
 mod packs;
-mod signals;
+pub(crate) mod signals;
 
 pub use packs::Packs;
 
-use crate::attempt::actor::{AttemptName, key};
-use crate::beneath::open_beneath;
-use crate::folders::requests::FolderRequests;
-use crate::layout::NODE_DIRECTORIES;
-use crate::logins::Logins;
-use crate::logs::LogUploads;
-use crate::machine::Machine;
-use crate::node::log::NodeLog;
+use crate::disk::beneath::open_beneath;
+use crate::disk::layout::NODE_DIRECTORIES;
 use crate::users::rights::{self, acting_as};
 use listing::{ListQuery, Listings};
-use lote_keeper::measure;
-use lote_keeper::measure::Measured;
+use log::NodeLog;
 use lote_keeper::removal;
 use lote_shared::file_names;
-use lote_shared::network::{Incoming, Stream};
-use lote_types::model::{LiveUse, NodeKey, Timestamp};
-use lote_types::protocol::files::{Error, Operation, Properties, Request, Response};
+use lote_types::model::{NodeKey, Timestamp};
+use lote_types::protocol::files::{Error, Operation, Properties, Response};
 use packs::is_of_packs;
 use parking_lot::{RwLock, RwLockReadGuard};
 use rustix::fs::{
@@ -46,11 +40,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::AsyncWriteExt;
 
 /// The maximum number of entries in one response.
 const ENTRIES_MAX: u32 = 1_000;
@@ -60,9 +51,6 @@ const PATH_LENGTH_MAX: usize = 4_096;
 const TASK_DEPTH: usize = 4;
 /// The flags for reading a file; non-blocking, because opening a pipe without a writer would hang.
 const CONTENT: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
-const BLOCK_BYTES: usize = 128 * 1024;
-/// The timeout for the request on a new stream.
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 
 /// A node whose files this host serves.
 #[derive(Debug, Clone)]
@@ -99,138 +87,23 @@ impl Roots {
         self.of_nodes.read().contains_key(&node)
     }
 
-    fn get(&self, node: NodeKey) -> Result<Served, Error> {
+    pub(crate) fn get(&self, node: NodeKey) -> Result<Served, Error> {
         self.of_nodes.read().get(&node).cloned().ok_or(Error::NodeUnavailable)
     }
-}
 
-/// Handlers for requests about files, logs, logins, signals and a task's resource usage.
-#[derive(Clone)]
-pub struct Services {
-    pub roots: Roots,
-    pub logs: LogUploads,
-    /// Manages SSH logins to nodes; `None` if logins are disabled on this host.
-    pub logins: Option<Arc<Logins>>,
-    pub machine: Machine,
-    pub folders: Arc<FolderRequests>,
-    /// The directory of the keeper.
-    pub keeper: PathBuf,
-}
+    pub(crate) fn forget_old_listings(&self) {
+        self.listings.forget_old();
+    }
 
-/// Accepts streams until the network shuts down. The network layer limits the number of streams.
-pub async fn serve(mut incoming: Incoming, services: Services) {
-    let mut minutes = tokio::time::interval(Duration::from_secs(60));
-    loop {
-        tokio::select! {
-            stream = incoming.next() => match stream {
-                Some((_, stream)) => drop(tokio::spawn(answer(stream, services.clone()))),
-                None => return,
-            },
-            _ = minutes.tick() => {
-                services.roots.listings.forget_old();
-                if let Some(logins) = services.logins.clone() {
-                    tokio::spawn(async move { logins.remove_ended().await });
-                }
-            }
-        }
+    /// Carries out one operation on a node's files. Blocking.
+    pub(crate) fn carry_out(
+        &self,
+        packs: &Packs,
+        node: NodeKey,
+        operation: Operation,
+    ) -> Result<(Response, Option<File>), Error> {
+        carry_out(packs, node, operation, &self.listings)
     }
-}
-
-async fn answer(mut stream: Stream, services: Services) {
-    let Ok(Ok(Some(request))) =
-        tokio::time::timeout(REQUEST_WITHIN, stream.receive::<Request>()).await
-    else {
-        return;
-    };
-    let (response, content) =
-        services.do_it(request).await.unwrap_or_else(|error| (Response::Error(error), None));
-    if stream.send(&response).await.is_err() {
-        return;
-    }
-    if let (Some(file), Response::Content { start, length, .. }) = (content, &response)
-        && send_content(&mut stream, file, *start, *length).await.is_err()
-    {
-        // Dropping the stream without closing it tells the reader that bytes are missing.
-        return;
-    }
-    stream.close().await;
-}
-
-impl Services {
-    async fn do_it(&self, request: Request) -> Result<(Response, Option<File>), Error> {
-        if let Operation::Folder(_, request) = request.operation {
-            return Ok((Response::Folder(self.folders.answer(request).await), None));
-        }
-        let served = self.roots.get(request.node)?;
-        match request.operation {
-            Operation::UploadLogs { container, directory, from, until } => {
-                let files = self.logs.begin(&served, container, directory, (from, until)).await?;
-                Ok((Response::Uploading { files }, None))
-            }
-            Operation::Login(login) => {
-                let closed =
-                    || Error::Refused("nobody may log in to this machine's nodes".to_owned());
-                self.logins.as_ref().ok_or_else(closed)?.carry_out(&served.root, login).await?;
-                Ok((Response::LoginDone, None))
-            }
-            Operation::Measure { task, attempts } => {
-                let keys: Vec<String> = attempts
-                    .into_iter()
-                    .map(|attempt| key(request.node, AttemptName::Task(attempt)))
-                    .collect();
-                let keeper = self.keeper.clone();
-                let measured =
-                    tokio::task::spawn_blocking(move || measure::ask(&keeper, &keys)).await;
-                let Measured { cpu_percent, memory_mib, cpu_ms, peak_kib } = measured
-                    .map_err(|fault| Error::Io(fault.to_string()))?
-                    .map_err(Error::Refused)?;
-                let gpus = self.machine.gpus().use_of((request.node, task));
-                Ok((
-                    Response::Measured(LiveUse { cpu_percent, memory_mib, cpu_ms, peak_kib, gpus }),
-                    None,
-                ))
-            }
-            Operation::Signal { attempt, directory, signal, to } => {
-                let key = key(request.node, AttemptName::Task(attempt));
-                let sent = tokio::task::spawn_blocking(move || {
-                    signals::send(&served, (key, &directory), signal, to)
-                });
-                Ok((
-                    Response::Signalled(sent.await.map_err(|fault| Error::Io(fault.to_string()))??),
-                    None,
-                ))
-            }
-            operation => {
-                let listings = Arc::clone(&self.roots.listings);
-                let work = move || carry_out(&served.packs, request.node, operation, &listings);
-                let done = tokio::task::spawn_blocking(work).await;
-                done.unwrap_or_else(|fault| Err(Error::Io(fault.to_string())))
-            }
-        }
-    }
-}
-
-async fn send_content(
-    stream: &mut Stream,
-    file: File,
-    start: u64,
-    length: u64,
-) -> std::io::Result<()> {
-    let file = Arc::new(file);
-    let mut sent = 0;
-    while sent < length {
-        let file = Arc::clone(&file);
-        let wanted = usize::try_from(length - sent).unwrap_or(BLOCK_BYTES).min(BLOCK_BYTES);
-        let at = start + sent;
-        let block = tokio::task::spawn_blocking(move || {
-            let mut block = vec![0; wanted];
-            file.read_exact_at(&mut block, at).map(|()| block)
-        });
-        let block = block.await.map_err(std::io::Error::other)??;
-        stream.write_all(&block).await?;
-        sent += block.len() as u64;
-    }
-    stream.flush().await
 }
 
 /// Carries out one operation, blocking. For a read it also returns the opened file.

@@ -10,6 +10,7 @@
 //! Layouts are not synced, so a worker discards those of an earlier boot of its machine. A stage
 //! with changes is never discarded unsent.
 
+pub mod cache_limit;
 mod changes;
 mod following;
 mod layer;
@@ -24,8 +25,8 @@ pub mod stage;
 mod tests;
 mod unsent;
 
-use crate::attempt::own::OwnStore;
-use crate::attempt::transfer::{Retries, retrying};
+use crate::transfer::own::OwnStore;
+use crate::transfer::{Retries, retrying};
 use crate::users::User;
 use changes::Base;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -246,7 +247,8 @@ impl Folders {
         // while they are unpacked.
         let bytes =
             layout.contents.iter().map(|content| content.length).fold(0, u64::saturating_add);
-        let has_room = crate::room::ask(fs::File::open(&all)?, bytes.saturating_mul(2)).is_ok();
+        let has_room =
+            crate::disk::room::ask(fs::File::open(&all)?, bytes.saturating_mul(2)).is_ok();
         let cached = if has_room { layout.contents.clone() } else { Vec::new() };
         let fetches = stream::iter(cached)
             .map(|content| retrying(retries, move || self.store.fetch_content(content)));
@@ -295,7 +297,7 @@ impl Folders {
             .filter(|path| *path != self.root)
             .filter(has_no_stage)
             .for_each(|path| remove(&path));
-        crate::user_process::end_idle();
+        crate::users::user_process::end_idle();
         kept
     }
 }

@@ -9,7 +9,7 @@
 
 mod owed;
 
-use crate::outgoing::Outgoing;
+use crate::session::outgoing::Outgoing;
 use futures::future::join_all;
 use lote_shared::hook;
 use lote_types::model::{Assignment, HookReport, TASK_HOOK_LIMIT_MS, TaskKey};

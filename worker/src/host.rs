@@ -14,8 +14,10 @@
 //! inventory, so the leader hands them out again. A restart of the worker, a fault in it and an
 //! upgrade therefore all work the same way. Failures back off from 0.1 to 30 s.
 
+pub(crate) mod condition;
 mod config;
 mod inputs;
+pub(crate) mod load;
 mod reboot;
 mod stopping;
 mod succession;
@@ -24,29 +26,28 @@ use crate::WorkerConfig;
 use crate::attempt::actor::{AttemptName, AttemptSubject, SavedAttempt, key, parse_key};
 use crate::attempt::container::orphans;
 use crate::attempt::machine::ProcessEnd;
-use crate::attempt::own::OwnStore;
-use crate::clock::Clock;
+use crate::attempt::work::Work;
 use crate::context::{HostContext, Trust, signal};
-use crate::coordinators::Coordinators;
 use crate::files::Roots;
 use crate::hooks::HookRunner;
-use crate::known_folders::KnownFolders;
+use crate::machine::clock::{Clock, Now};
+use crate::machine::known_folders::KnownFolders;
 use crate::node::actor::{Adopted, Inventory, IsQuiet, NodeActor, NodeExit, ToNode};
 use crate::node::journal::NodeJournal;
-use crate::node::machine::{NodeMachine, Now, Work};
-use crate::outgoing::Outgoing;
+use crate::node::machine::NodeMachine;
+use crate::session::coordinators::Coordinators;
+use crate::session::outgoing::Outgoing;
 use crate::session::{FromSession, SessionTask};
 use crate::terminals::Terminals;
+use crate::transfer::own::OwnStore;
 use crate::users::TaskUsers;
 use crate::users::here::People;
-use crate::{condition, load};
 use actix::{Actor, Addr};
 use futures::future::OptionFuture;
 use inputs::{HostInput, HostInputs};
-use lote_keeper::client;
 use lote_keeper::client::KeeperConnection;
-use lote_keeper::wire;
 use lote_keeper::wire::{Event, Exit, Request};
+use lote_keeper::{client, wire};
 use lote_shared::network::Network;
 use lote_types::model::{
     AttemptRef, BootId, GPU_PERCENT, Grant, NodeKey, Others, Timestamp, Usage,

@@ -1,72 +1,53 @@
 //! The worker: runs tasks on a machine for a cluster.
 //!
-//! * [`keeper`]: the small process that owns task processes and outlives this one.
-//! * [`attempt`]: one run of a task, from its directory to its report.
-//! * [`node`]: a share of the host's resources granted to a pool: slots, start task, directories.
-//! * [`host`]: connects the keeper, the nodes and the session with the leader, and restarts them
-//!   together after a failure.
-//! * [`folders`]: runs tasks in a snapshot of their folder, and copies their changed files back to
-//!   that folder.
-//! * [`swarm`]: transfers content from host to host.
-//! * [`files`]: reads the nodes' files for the API; [`logs`] and [`logins`]: handle its log and
-//!   login requests.
-//! * [`terminals`]: the terminals of `lote shell` tasks; [`tunnel`]: connections to those terminals
-//!   and to ports of this machine.
-//! * [`users`]: the users that tasks run as, and the ownership of files.
-//!
 //! ```text
 //!  leader ◄─ session ─► Host ─► NodeActor ─► AttemptActor ─► keeper ─► process
 //!                                (NodeMachine) (AttemptMachine)
 //! ```
+//!
+//! Each module uses only those below it in this list:
+//!
+//! * [`host`]: connects the keeper, the nodes and the session, and restarts them after a failure.
+//! * [`services`]: answers the requests of coordinators and of this machine's users.
+//! * [`node`]: a pool's share of this machine, with its slots, start task and directories.
+//! * [`attempt`]: one run of a task, from its directory to its report.
+//! * `context`: the state that the actors of nodes and attempts share.
+//! * [`hooks`]: the operator's health check, prolog and epilog.
+//! * [`session`]: finds the leader, and exchanges messages with it.
+//! * [`files`]: reads and archives the files that tasks have left on a node.
+//! * [`folders`]: runs tasks in a snapshot of their folder, and stores their changes.
+//! * [`transfer`]: downloads and uploads files, and shares their chunks with other workers.
+//! * [`terminals`]: the terminals of `lote shell`.
+//! * [`machine`]: cores, memory and GPUs, the clocks, and the network address.
+//! * [`users`]: the users that tasks run as, and the ownership of files.
+//! * [`disk`]: the layout and the free space of the data folder.
 
-pub mod address;
 pub mod attempt;
-mod beneath;
-pub mod cache;
-pub mod clock;
-mod condition;
 mod context;
-pub mod coordinators;
+pub mod disk;
 pub mod files;
 pub mod folders;
 pub mod hooks;
 pub mod host;
-pub mod kept_logs;
-mod known_folders;
-pub mod layout;
-mod load;
-pub mod logins;
-pub mod logs;
 pub mod machine;
 pub mod node;
-pub mod outgoing;
-pub mod reclaim;
-mod room;
-pub mod search;
-mod sendmail;
+pub mod services;
 pub mod session;
 #[cfg(test)]
 #[path = "../keeper/src/small_disk.rs"]
 mod small_disk;
-pub mod swarm;
 pub mod terminals;
-pub mod tunnel;
-pub mod user_process;
+pub mod transfer;
 pub mod users;
 
 pub use session::Coordinator;
 
-use attempt::http::{HttpStore, Limits};
-use attempt::own::OwnStore;
-use attempt::transfer::{self, Retries};
-use coordinators::Coordinators;
-use files::{Roots, Services};
+use files::Roots;
+use files::logs::LogUploads;
 use folders::Folders;
 use folders::requests::FolderRequests;
 use futures::future::BoxFuture;
 use host::{Control, Supervisor};
-use logins::Logins;
-use logs::LogUploads;
 use lote_shared::chunks::{self, ChunkStore};
 use lote_shared::network::{self, Identity, Multiaddr, Network, PeerId, Protocol};
 use lote_shared::voucher::SOCKETS;
@@ -76,19 +57,25 @@ use lote_types::model::{
 use lote_types::protocol::files::LOGINS_LABEL;
 use lote_types::protocol::host::{PROTOCOL, PROTOCOL_LABEL};
 use rustix::fs::Mode;
+use services::Services;
+use services::logins::Logins;
+use services::people::Desk;
+use services::tunnel::{self, TunnelTargets};
+use session::coordinators::Coordinators;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use swarm::{Rates, Swarm};
 use terminals::Terminals;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tunnel::TunnelTargets;
+use transfer::Retries;
+use transfer::http::{HttpStore, Limits};
+use transfer::own::OwnStore;
+use transfer::swarm::{Rates, Swarm};
 use users::TaskUsers;
-use users::people::Desk;
 
 /// The cap, in bytes, on the default disk reserve. The default is a tenth of the disk, which would
 /// be too much on a large shared disk.
@@ -130,7 +117,7 @@ pub struct WorkerConfig {
     pub keeper_command: Vec<OsString>,
     /// The network address at which this host's tasks can be reached; shown as the address of its
     /// nodes.
-    pub address: address::AnnouncedAddress,
+    pub address: machine::address::AnnouncedAddress,
     /// The ports at which the other machines of a job reach this one.
     pub step_ports: PortRange,
     /// Where to listen for peers; empty = only dial.
@@ -166,7 +153,7 @@ pub struct WorkerConfig {
     /// (`AZ_BATCH_TASK_RESERVED_EPHEMERAL_DISK_SPACE_BYTES`). 0 = a tenth of the disk, at most
     /// [`RESERVED_DISK_MAX`].
     pub reserved_disk_bytes: u64,
-    /// The maximum size of the chunk cache; `None` = [`cache::default_size`].
+    /// The maximum size of the chunk cache; `None` = [`transfer::cache::default_size`].
     pub cache_bytes: Option<u64>,
     /// The directory to which task logs are copied before their task or node is deleted; see
     /// [`kept_logs`].
@@ -224,7 +211,7 @@ impl Worker {
         let disk = rustix::fs::statvfs(&config.data_dir)
             .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))
             .map_err(|source| unusable(config.data_dir.clone())(source.into()))?;
-        reclaim::clear_unfinished(&config.data_dir);
+        node::reclaim::clear_unfinished(&config.data_dir);
         if config.reserved_disk_bytes == 0 {
             config.reserved_disk_bytes = (disk / 10).min(RESERVED_DISK_MAX);
         }
@@ -258,7 +245,7 @@ impl Worker {
             }
             config.capacity.labels.push((LOGINS_LABEL.to_owned(), port.to_string()));
         }
-        if sendmail::find().is_some() {
+        if machine::sendmail::find().is_some() {
             config
                 .capacity
                 .labels
@@ -302,7 +289,7 @@ impl Worker {
             }
         }
         let roots = Roots::default();
-        let cache_bytes = config.cache_bytes.unwrap_or_else(|| cache::default_size(disk));
+        let cache_bytes = config.cache_bytes.unwrap_or_else(|| transfer::cache::default_size(disk));
         let cache = ChunkStore::open(&config.data_dir.join("chunks"))?;
         let idle = config.transfers.idle;
         let swarm = Swarm::new(network.clone(), cache.clone(), config.rates.clone(), idle);
@@ -311,7 +298,11 @@ impl Worker {
             OwnStore::new(network.clone(), cache, HttpStore::new(config.transfers)?, idle, swarm);
         let folders = Arc::new(Folders::open(&config.data_dir, store.clone()));
         let mut sweeper = JoinSet::new();
-        sweeper.spawn(cache::keep(store.cache().clone(), Arc::clone(&folders), cache_bytes));
+        sweeper.spawn(folders::cache_limit::keep(
+            store.cache().clone(),
+            Arc::clone(&folders),
+            cache_bytes,
+        ));
         sweeper.spawn(Arc::clone(&folders).keep_storing_unsent());
         let logs = LogUploads { sink: Arc::new(store.clone()), retries: config.retries };
         let nodes = config.data_dir.join("nodes");
@@ -329,7 +320,7 @@ impl Worker {
             }),
             keeper: config.data_dir.join("keeper"),
         };
-        tokio::spawn(files::serve(network.accept(Protocol::Files)?, services));
+        tokio::spawn(services::serve(network.accept(Protocol::Files)?, services));
         let terminals = Terminals::new(config.data_dir.join("keeper"));
         let reach = TunnelTargets {
             roots: roots.clone(),

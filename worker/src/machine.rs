@@ -3,16 +3,16 @@
 //! The leader ensures that enough is free; this module chooses the specific cores and GPUs. Workers
 //! in one process share the allocation.
 
+pub mod address;
+pub mod clock;
 mod cores;
-mod driver;
 mod gpus;
+pub(crate) mod known_folders;
 mod offer;
-pub mod reader;
+pub(crate) mod sendmail;
 
-pub use driver::{Card, GpuLook, Reading};
-pub use gpus::AMD_GPUS;
 pub(crate) use gpus::VISIBLE_GPUS;
-pub use reader::read_gpus;
+use lote_gpus::{GPUS, reader};
 
 use cores::Cores;
 use gpus::Gpus;
@@ -36,9 +36,6 @@ const NUMBER: &str = "LOTE_SLOT";
 /// The variable that lists a task's reserved cores, separated by commas.
 const CORES: &str = "LOTE_CORES";
 const CORE_COUNT: &str = "LOTE_CORE_COUNT";
-pub const GPUS: &str = "LOTE_GPUS";
-/// The variable that lists the UUIDs of the GPUs in [`GPUS`].
-pub const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
 
 /// Returns `variable`, or `None` inside a task, where the variable lists the task's resources and
 /// is not a setting.

@@ -8,8 +8,8 @@
 
 pub mod actor;
 pub mod journal;
-pub mod log;
 pub mod machine;
 pub mod prefetch;
+pub mod reclaim;
 pub mod retention;
 pub mod start;

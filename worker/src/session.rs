@@ -1,16 +1,20 @@
 //! The session with the leader: finds the leader, shakes hands, then carries messages,
-//! acknowledgements, pings and leases until the stream breaks, and reconnects. [`crate::search`]
-//! chooses which coordinator to try.
+//! acknowledgements, pings and leases until the stream breaks, and reconnects.
+//! [`crate::session::search`] chooses which coordinator to try.
 //!
 //! One task runs the session, and restarts with the host's actors. It makes no decisions about
 //! nodes: it forwards handshakes and messages to the host in order, through a bounded channel.
 //! Renewed lease deadlines go directly to the keeper.
 
-use crate::attempt::own::Home;
-use crate::clock::Clock;
-use crate::coordinators::Coordinators;
-use crate::outgoing::{Acknowledged, LeaderBuild, Outgoing};
-use crate::search::{Search, Try};
+pub mod coordinators;
+pub mod outgoing;
+pub mod search;
+
+use crate::machine::clock::Clock;
+use crate::session::coordinators::Coordinators;
+use crate::session::outgoing::{Acknowledged, LeaderBuild, Outgoing};
+use crate::session::search::{Search, Try};
+use crate::transfer::own::Home;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::network::{
     Multiaddr, Network, OpenError, PeerId, Protocol, ReceiveHalf, SendHalf, Stream, StreamError,

@@ -14,8 +14,9 @@
 pub mod here;
 pub(crate) mod ids;
 pub mod namespace;
-pub mod people;
+pub(crate) mod output_files;
 pub mod rights;
+pub mod user_process;
 
 use ids::{is_pool_id, number};
 use lote_keeper::users::Credentials;

@@ -1,10 +1,9 @@
 //! Benchmarks. Each prints its results next to a baseline measured in the same run on the same
 //! machine.
 
-use crate::clients;
-use crate::dist;
 use crate::steps::Steps;
 use crate::workspace::{self, cargo, root, target};
+use crate::{clients, dist};
 use anyhow::Context;
 use clap::ValueEnum;
 use serde_json::Value;

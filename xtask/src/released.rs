@@ -12,12 +12,11 @@ use crate::steps::Steps;
 use crate::workspace::{self, root, target};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 const TESTS: &str = "tests/clients";
 

@@ -14,7 +14,7 @@ use lote_api::running::StreamStart;
 use lote_client::interrupts::Interrupts;
 use lote_client::socket::{Received, Receiver, Sender, next_of};
 use lote_client::{Client, code_of, part};
-use lote_terminal::tty::{LocalTerminal, RawMode};
+use lote_shared::tty::{LocalTerminal, RawMode};
 use serde_json::json;
 use std::pin::pin;
 use std::process::ExitCode;

@@ -5,7 +5,7 @@ use anyhow::Context;
 use lote_client::options::show;
 use lote_shared::large_files::{self, Large};
 use lote_terminal::output::{Column, Output, table};
-use lote_worker::reclaim;
+use lote_worker::node::reclaim;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

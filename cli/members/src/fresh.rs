@@ -9,7 +9,7 @@ use crate::temporary::Temporary;
 use crate::up::{Cluster, worker_home};
 use anyhow::{Context, anyhow};
 use lote_client::hints;
-use lote_worker::kept_logs;
+use lote_worker::files::kept_logs;
 use lote_worker::users::TaskUsers;
 use rustix::process::{Pid, kill_process};
 use std::io::ErrorKind;

@@ -17,8 +17,8 @@ use lote_coordinator::service::{Coordinator, CoordinatorConfig};
 use lote_core::state::Admission;
 use lote_shared::network::{Identity, multiaddr};
 use lote_types::model::{HostCapacity, MemberRole};
-use lote_worker::address::AnnouncedAddress;
 use lote_worker::machine::Machine;
+use lote_worker::machine::address::AnnouncedAddress;
 use lote_worker::users::TaskUsers;
 use lote_worker::users::rights::let_through;
 use lote_worker::{Worker, WorkerConfig};
@@ -140,7 +140,7 @@ impl Cluster {
         );
         // Delete half-unpacked packages first: they may have filled the disk, and the coordinator
         // cannot start on a full disk.
-        lote_worker::reclaim::clear_unfinished(folder.path());
+        lote_worker::node::reclaim::clear_unfinished(folder.path());
         // Tasks claim the machine's real cores, memory and GPUs, whatever capacity the workers
         // offer to pools.
         let mut machine = Machine::with_gpus(settings.gpus).map_err(anyhow::Error::msg)?;

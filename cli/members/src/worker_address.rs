@@ -4,7 +4,7 @@
 use crate::cluster::{address_towards, local_addresses, outward_address};
 use crate::member_settings::WorkerSettings;
 use lote_worker::Coordinator;
-use lote_worker::address::AnnouncedAddress;
+use lote_worker::machine::address::AnnouncedAddress;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use std::sync::Arc;
 

@@ -209,13 +209,12 @@ pub fn main(build: &'static str, manual: Files, slurm: Others) -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     // A worker starts this process for a user's files. It must stay free of threads and of the
     // worker's log.
-    if words.get(1).is_some_and(|word| word == lote_worker::user_process::COMMAND) {
-        return lote_worker::user_process::serve()
+    if words.get(1).is_some_and(|word| word == lote_worker::users::user_process::COMMAND) {
+        return lote_worker::users::user_process::serve()
             .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
-    if words.get(1).is_some_and(|word| word == lote_worker::machine::reader::COMMAND) {
-        return lote_worker::machine::reader::serve()
-            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    if words.get(1).is_some_and(|word| word == lote_gpus::reader::COMMAND) {
+        return lote_gpus::reader::serve().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     if let Some(code) = slurm(&words) {
         return code;

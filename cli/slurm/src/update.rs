@@ -2,11 +2,10 @@
 //! drains or resumes hosts.
 
 use crate::call::End;
-use crate::elements;
-use crate::machines;
 use crate::record::{Part, Row};
 use crate::squeue::{ask, covers};
 use crate::state::State;
+use crate::{elements, machines};
 use lote_api::filter::JobQuery;
 use lote_api::labels::{self, Label};
 use lote_api::needs::{GpuRequest, NeedsChange, TaskNeeds};

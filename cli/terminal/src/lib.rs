@@ -5,11 +5,9 @@
 //! * [`reader`]: handles a closed standard output.
 //! * [`scenarios`]: the built-in scenarios of the simulator.
 //! * [`sim`]: the arguments of `lote sim`.
-//! * [`tty`]: the size and the raw mode of the terminal.
 
 pub mod log;
 pub mod output;
 pub mod reader;
 pub mod scenarios;
 pub mod sim;
-pub mod tty;

@@ -3,19 +3,17 @@
 
 use super::address::link;
 use super::layout::{self, Page};
-use super::operate;
 use super::retry::run_again;
 use super::words::counted;
-use super::{PageRequest, ROOT, chosen, deletion, guarded, job_needs, schedules};
+use super::{PageRequest, ROOT, chosen, deletion, guarded, job_needs, operate, schedules};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use lote_api::retry::{Retried, Which};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::api::batch::operations::Operation;
 use lote_coordinator::api::batch::{self, Caller};
-use lote_coordinator::audit;
 use lote_coordinator::clock::monotonic;
-use lote_coordinator::members;
+use lote_coordinator::{audit, members};
 use lote_core::state::command::NodeChange;
 use lote_core::state::{Action, Cluster};
 use lote_types::model::{DeallocationOption, JobId, NodeState, PoolId, TaskId};

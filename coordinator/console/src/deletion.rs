@@ -1,10 +1,9 @@
 //! Deletes files and folders of a container, after a confirmation page that counts them.
 
-use super::PageRequest;
 use super::actions::{Form, Said};
 use super::address::{Address, link};
 use super::layout::{FormAction, Page, button};
-use super::words;
+use super::{PageRequest, words};
 use futures::{StreamExt, stream};
 use lote_coordinator::api::batch::errors::{Code, Error};
 use lote_coordinator::auth::rights::{Right, Thing, refusal};

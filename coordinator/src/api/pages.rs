@@ -1,14 +1,14 @@
 //! All endpoints of the Batch port, in registration order.
 
 use super::batch::{self, BatchApi};
-use super::management;
 use super::native::{
-    self, account, applications, arrays, audit, backup, events, failures, following, identity,
-    inspect, jobs, labels, links, logins, measured, members, monitoring, nodes, partitions, people,
-    pool_rules, queue, resources, results, retention, retry, roster, signals, start, status,
-    storage, submission, submit, tunnels, upgrade, usage,
+    account, applications, arrays, audit, backup, events, failures, identity, inspect, jobs,
+    labels, links, logins, measured, members, monitoring, nodes, partitions, people, pool_rules,
+    queue, resources, results, retention, retry, roster, signals, start, status, storage,
+    submission, tunnels, upgrade, usage,
 };
-use super::versions;
+use super::versions::{following, submit};
+use super::{management, native, versions};
 use crate::data::storage::Storage;
 use crate::node_files::HostFiles;
 use crate::passes::Passes;

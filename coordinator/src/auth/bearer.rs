@@ -9,10 +9,9 @@
 //! Console sign-in links and session cookies also hold access tokens. These tokens are recognized
 //! by their names ([`Door`]) and are valid only for the console.
 
-use super::jwt;
 use super::person::PersonToken;
 use super::token::JobToken;
-use super::verifies;
+use super::{jwt, verifies};
 use lote_core::state::Cluster;
 use lote_core::state::access::{AccessToken, Rights};
 use lote_core::state::audit::Agent;

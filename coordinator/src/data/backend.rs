@@ -4,10 +4,9 @@
 use crate::auth::bearer::{self, Bearer};
 use crate::engine::{Engine, Unavailable};
 use async_trait::async_trait;
-use lote_core::state::ClusterVersion;
 use lote_core::state::access::Rights;
 use lote_core::state::blobs::{BlobAction, Blobs};
-use lote_core::state::{Action, Reply, keys, version};
+use lote_core::state::{Action, ClusterVersion, Reply, keys, version};
 use lote_types::model::{AccountId, Producer, Timestamp};
 
 /// An account and the keys that sign for it.

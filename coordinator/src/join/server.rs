@@ -7,19 +7,17 @@ use super::message::{
 };
 use super::throttle::Throttle;
 use super::token;
-use crate::clock;
 use crate::engine::{Engine, Unavailable};
-use crate::members;
+use crate::{clock, members};
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
-use lote_core::state::version;
 use lote_core::state::version::{SupportedVersions, Unsupported};
 use lote_core::state::{
     Action, Admission, ClusterVersion, MemberRecord, MembershipCode, Outcome, Refusal, RefusalCode,
-    Replacing, TokenClaim, keys,
+    Replacing, TokenClaim, keys, version,
 };
 use lote_shared::network::identity;
 use lote_types::model::MemberRole;

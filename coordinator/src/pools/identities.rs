@@ -5,8 +5,7 @@ use super::messages::MessageBuilder;
 use crate::auth::bearer::Container;
 use crate::auth::rights::Right;
 use crate::data::address::{self, Hints};
-use crate::data::container_rights;
-use crate::data::identity_url;
+use crate::data::{container_rights, identity_url};
 use crate::engine::Engine;
 use lote_types::model::{AccountId, OutputFile, Owner, ResourceFile, ResourceSource};
 

@@ -1,5 +1,5 @@
-//! Proposes the commands that are due ([`lote_core::leader::due`]), then sleeps until the next deadline
-//! or event.
+//! Proposes the commands that are due ([`lote_core::leader::due`]), then sleeps until the next
+//! deadline or event.
 
 use crate::clock;
 use crate::engine::Engine;

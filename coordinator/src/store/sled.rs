@@ -18,12 +18,11 @@ use crate::private_file;
 use ::sled::IVec;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 const TOTALS_KEY: &[u8] = &[0];
 const PAGE_PREFIX: u8 = 1;

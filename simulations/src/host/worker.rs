@@ -24,8 +24,10 @@ use lote_types::protocol::host::{
 use lote_types::protocol::session::{Accept, Acks, LeaseClock, Limits, Resume, Session};
 use lote_worker::attempt::idle::IdleWatch;
 use lote_worker::attempt::machine::{self, AttemptMachine, Input, Plan, ProcessEnd};
-use lote_worker::node::machine::{Effect, NodeMachine, Now, Work};
-use lote_worker::search::Search;
+use lote_worker::attempt::work::Work;
+use lote_worker::machine::clock::Now;
+use lote_worker::node::machine::{Effect, NodeMachine};
+use lote_worker::session::search::Search;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

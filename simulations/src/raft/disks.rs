@@ -16,11 +16,10 @@ use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// The idle time after which the log writer calls `settle`, as the real log's thread does.
 const IDLE: Duration = Duration::from_millis(100);

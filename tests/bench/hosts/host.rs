@@ -10,12 +10,13 @@ use lote_types::protocol::host::{
     Hello, LeaderMessage, NodeGrant, PROTOCOL, PROTOCOL_LABEL, Welcome,
 };
 use lote_types::protocol::session::LeaseClock;
-use lote_worker::attempt::own::Home;
-use lote_worker::clock::Clock;
-use lote_worker::coordinators::Coordinators;
-use lote_worker::node::machine::{Effect, NodeMachine, Now, Work};
-use lote_worker::outgoing::Outgoing;
+use lote_worker::attempt::work::Work;
+use lote_worker::machine::clock::{Clock, Now};
+use lote_worker::node::machine::{Effect, NodeMachine};
+use lote_worker::session::coordinators::Coordinators;
+use lote_worker::session::outgoing::Outgoing;
 use lote_worker::session::{Coordinator, FromSession, SessionTask};
+use lote_worker::transfer::own::Home;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;

@@ -3,10 +3,9 @@
 
 use super::wire::{self, Event};
 use super::{Keeper, say, sys, versions};
-use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 const EVENTS_PER_FRAME_MAX: usize = 1024;
 

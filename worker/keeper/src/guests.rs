@@ -7,8 +7,7 @@
 use super::process::ProcessSpec;
 use super::sockets::socket_path;
 use super::spawn::{self, ProcessHandles};
-use super::wire;
-use super::{Keeper, priorities};
+use super::{Keeper, priorities, wire};
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};

@@ -5,7 +5,8 @@
 //! Reading ends at the first torn or damaged record, and the file is cut there.
 
 use lote_types::protocol::codec;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::marker::PhantomData;

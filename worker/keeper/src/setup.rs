@@ -13,10 +13,9 @@ use lote_types::spec::process::Limit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::ffi::{CStr, CString, NulError};
-use std::io;
 use std::path::Path;
-use std::ptr;
 use std::sync::LazyLock;
+use std::{io, ptr};
 
 /// The exit code that shells use for a program that cannot be executed.
 const CANNOT_RUN: i32 = 126;

@@ -11,11 +11,10 @@ use super::mounts::Namespaces;
 use super::process::ProcessSpec;
 use super::spawn::{ProcessHandles, SpawnFailure, launch_failure};
 use super::{Keeper, State, priorities, private_tmp, say, shared_memory, spawn, sys};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 /// If requests wait this long for a spawner thread, more threads are added.
 const STUCK_AFTER_MS: u64 = 500;

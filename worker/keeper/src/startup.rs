@@ -7,20 +7,18 @@ use super::mains::{self, Mains};
 use super::sockets::listen;
 use super::table::Table;
 use super::wire::Exit;
-use super::{BOOT_VARIABLE, Keeper, SOCKET, State};
 use super::{
-    cores, guests, measure, meter, priorities, private_tmp, shutdown, spawners, sys, terminals,
-    tree, warden,
+    BOOT_VARIABLE, Keeper, SOCKET, State, cores, guests, measure, meter, priorities, private_tmp,
+    shutdown, spawners, sys, terminals, tree, warden,
 };
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FlockOperation, flock};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
+use std::{io, thread};
 
 /// How long an idle keeper without a worker keeps running, until a worker sets the lease length.
 const LEASE_DEFAULT_MS: u64 = 60_000;

@@ -4,8 +4,7 @@
 use rustix::process::{Gid, Uid, getegid, getgroups};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use serde::{Deserialize, Serialize};
-use std::io;
-use std::iter;
+use std::{io, iter};
 
 /// The user and groups that an attempt's processes run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

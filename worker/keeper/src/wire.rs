@@ -12,7 +12,8 @@
 
 use super::process::{self, ProcessSpec};
 use lote_types::protocol::codec;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
 pub use super::users::Credentials;

@@ -23,10 +23,11 @@ use super::machine::{AttemptMachine, Effect, Effects, Input, Plan};
 use super::upload::{Reader, UploadContext};
 pub use super::versions::SavedAttempt;
 use super::{directories, traces, upload};
+use crate::attempt::work::Work;
 use crate::context::{HostContext, NodeContext, guarded};
-use crate::layout::{TaskLayout, inside};
+use crate::disk::layout::{TaskLayout, inside};
 use crate::machine::Seat;
-use crate::node::machine::{Now, Work};
+use crate::machine::clock::Now;
 use crate::users::rights::Owner;
 use crate::users::{TaskUsers, User, group_of};
 use actix::dev::ToEnvelope;
@@ -445,10 +446,10 @@ impl AttemptActor {
         matches!(&self.subject, AttemptSubject::Task(work) if work.launch.spec.outlives_lease())
     }
 
-    fn upload_retries(&self) -> super::transfer::Retries {
+    fn upload_retries(&self) -> crate::transfer::Retries {
         let patience =
             if self.outlives_lease() { Duration::MAX } else { self.host.retries.patience };
-        super::transfer::Retries { patience, ..self.host.retries }
+        crate::transfer::Retries { patience, ..self.host.retries }
     }
 
     fn warning(&self) -> Option<WarnBefore> {

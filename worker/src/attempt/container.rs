@@ -14,7 +14,7 @@ pub mod orphans;
 use super::environment::DEFAULT_PATH;
 use super::login::{LOGIN_FILE, docker_settings, log_in, make_place, write_private};
 use super::words::words;
-use crate::layout::{NodeLayout, TaskLayout};
+use crate::disk::layout::{NodeLayout, TaskLayout};
 use crate::users::TaskUsers;
 pub use authorities::Authorities;
 pub use gpus::GpuAccess;

@@ -6,7 +6,7 @@
 //! itself. The keeper then treats the attempt like any running one: an expired lease or a kill ends
 //! it, and a restarted worker finds the attempt and its marker file again.
 
-use crate::layout::{NodeLayout, TaskLayout};
+use crate::disk::layout::{NodeLayout, TaskLayout};
 use lote_types::model::AttemptRef;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

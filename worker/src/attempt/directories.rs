@@ -2,7 +2,7 @@
 //! block.
 
 use super::fetch::local_failure;
-use crate::layout::TaskLayout;
+use crate::disk::layout::TaskLayout;
 use crate::users::rights::{self, Owner};
 use lote_keeper::removal;
 use lote_types::model::FailureInfo;
@@ -10,8 +10,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::Path;
 
 const MAKE_TRIES: u32 = 10;
 
@@ -67,34 +66,6 @@ pub fn clear(task: &TaskLayout) {
     if let Err(error) = empty(&task.directory) {
         tracing::debug!(directory = %task.directory.display(), %error, "could not empty a task's directory");
     }
-}
-
-/// Moves a task's directory aside, and removes the job's and schedule's directories if they are
-/// then empty. Returns the path left to delete.
-pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
-    static NUMBER: AtomicU64 = AtomicU64::new(0);
-    let place = aside.join(NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
-    let moved = fs::rename(directory, &place).or_else(|_| {
-        // Do not create the parents: that would recreate the directory of a deleted node.
-        fs::create_dir(aside).or_else(|error| match error.kind() {
-            ErrorKind::AlreadyExists => Ok(()),
-            _ => Err(error),
-        })?;
-        fs::rename(directory, &place)
-    });
-    let left = match moved {
-        Ok(()) => Some(place),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        // Delete the directory in place: moving another user's directory needs write permission on
-        // it.
-        Err(_) => return Some(directory.to_owned()),
-    };
-    for parent in directory.ancestors().skip(1).take(2) {
-        if fs::remove_dir(parent).is_err() {
-            break;
-        }
-    }
-    left
 }
 
 /// Empties a directory and makes it private to the worker. The path must not be a symlink.

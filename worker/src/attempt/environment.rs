@@ -5,7 +5,7 @@
 //! task settings < the service's `AZ_BATCH_…`. Nothing of the worker's own environment gets
 //! through.
 
-use crate::layout::{NodeLayout, TaskLayout};
+use crate::disk::layout::{NodeLayout, TaskLayout};
 use lote_types::model::EnvironmentSetting;
 use lote_types::protocol::host::NodeGrant;
 use std::collections::BTreeMap;

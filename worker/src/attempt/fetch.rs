@@ -4,9 +4,9 @@
 //! page of a container's listing, are fetched concurrently. If two name the same file the later one
 //! wins, as it would if they were fetched one by one.
 
-use super::transfer::{Error, FileToFetch, Retries, Source, retrying, shown};
 use super::{mounts, packages};
-use crate::layout::inside;
+use crate::disk::layout::inside;
+use crate::transfer::{Error, FileToFetch, Retries, Source, retrying, shown};
 use futures::{StreamExt, stream};
 use lote_types::model::{FailureInfo, ResourceFile, ResourceSource};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Decides from samples whether an attempt leaves its GPUs idle. Pure. Whatever cannot be measured
 //! counts as busy.
 
-use crate::node::machine::Now;
+use crate::machine::clock::Now;
 use lote_types::model::IdleSpan;
 use lote_types::protocol::host::TaskLaunch;
 

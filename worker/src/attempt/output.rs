@@ -5,22 +5,18 @@
 //! so that it can report why they cannot be opened. Then a wrapper shell opens them, because the
 //! keeper creates files only in the task's directory.
 
-use crate::beneath::open_without_magic;
-use crate::user_process;
 use crate::users::User;
-use crate::users::rights::acting_in;
+use crate::users::output_files::{as_user, open_plainly};
 use lote_types::model::{FailureInfo, OutputTo};
-use rustix::fs::{OFlags, PROC_SUPER_MAGIC, fstatfs};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
 use std::time::Duration;
 
 /// The timeout for opening output files. Without it, an unreachable file server would make the task
 /// impossible to end.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
-/// How much of a stream's end is searched. A long stack trace may follow the reason.
-const TAIL_BYTES: u64 = 32 * 1_024;
 
 /// Refuses output redirection if the task's user exists only for a pool, because such a user has no
 /// files outside the node.
@@ -69,51 +65,6 @@ fn open(path: &str, append: bool) -> io::Result<()> {
     }
 }
 
-/// Opens a path that a user has named. Refuses `/dev/stderr` and `/proc`, which would show this
-/// process instead of the task.
-fn open_plainly(path: &str, flags: OFlags) -> io::Result<File> {
-    // Do not block on a pipe without a reader, or acquire a controlling terminal.
-    let file = open_without_magic(path.as_ref(), flags | OFlags::NONBLOCK | OFlags::NOCTTY)?;
-    if fstatfs(&file)?.f_type == PROC_SUPER_MAGIC {
-        return Err(Errno::LOOP.into());
-    }
-    Ok(file.into())
-}
-
-/// Reads the end of a task's output, if that is a regular file. Blocking.
-pub fn read_end(path: &str, user: Option<&User>) -> io::Result<String> {
-    if let Some(user) = user {
-        return user_process::read_end(user, path);
-    }
-    let file = open_plainly(path, OFlags::RDONLY)?;
-    if file.metadata()?.is_file() { end_of(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
-}
-
-pub fn end_of(mut file: File) -> io::Result<String> {
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
-    let mut end = Vec::new();
-    file.take(TAIL_BYTES).read_to_end(&mut end)?;
-    Ok(String::from_utf8_lossy(&end).into_owned())
-}
-
-/// Adds a line to an output file that exists. Blocking.
-pub fn append(path: &str, user: Option<&User>, line: &str) -> io::Result<()> {
-    if let Some(user) = user {
-        return user_process::append(user, path, line);
-    }
-    let mut file = open_plainly(path, OFlags::WRONLY | OFlags::APPEND)?;
-    if file.metadata()?.is_file() { file.write_all(line.as_bytes()) } else { Ok(()) }
-}
-
-/// Runs `work` with the file permissions of `user`, or of the worker if `user` is `None`.
-pub fn as_user<T>(user: Option<&User>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    match user {
-        Some(user) => acting_in(user.credentials, &user.groups, work)?,
-        None => work(),
-    }
-}
-
 /// Wraps the command in a shell that redirects its output to the files.
 pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
     let (script, paths) = match (&to.stdout, &to.stderr) {
@@ -134,6 +85,7 @@ pub fn wrap(to: &OutputTo, command: Vec<String>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::users::output_files::{append, read_end};
     use std::fs;
     use std::process::Command;
 

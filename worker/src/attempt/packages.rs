@@ -3,8 +3,8 @@
 //! A package is unpacked in a temporary directory and then renamed, so it is never seen incomplete.
 //! Attempts that need the same package at the same time wait for the first of them.
 
-use super::transfer::{FileToFetch, Retries, Source, retrying};
-use crate::room;
+use crate::disk::room;
+use crate::transfer::{FileToFetch, Retries, Source, retrying};
 use lote_keeper::removal::remove_tree;
 use lote_shared::package_zip;
 use lote_shared::turns::Turns;

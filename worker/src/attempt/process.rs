@@ -4,9 +4,8 @@
 use lote_keeper::process::{ProcessSpec, UserSetup};
 use lote_types::model::OutputTo;
 use lote_types::spec::process::{Process, Start};
-use lote_types::spec::slurm::Order;
-use lote_types::spec::slurm::variables;
 use lote_types::spec::slurm::variables::Here;
+use lote_types::spec::slurm::{Order, variables};
 use std::collections::BTreeMap;
 use std::path::Path;
 

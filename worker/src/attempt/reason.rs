@@ -4,7 +4,7 @@
 //! gets a weight, and the last line with the greatest weight is the reason. A report of a child
 //! program's failure counts only if the child printed no reason itself.
 
-use crate::layout::TaskLayout;
+use crate::disk::layout::TaskLayout;
 
 /// The maximum length of a reason, in characters.
 pub const LENGTH_MAX: usize = 200;

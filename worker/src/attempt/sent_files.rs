@@ -5,7 +5,7 @@
 //! a list, and the list has the hash of each file, in the format of `sha256sum`. The submitter
 //! wrote that list, so the check must run with the submitter's rights.
 
-use crate::beneath::open_beneath;
+use crate::disk::beneath::open_beneath;
 use lote_types::spec::process::{FileSums, SUMS_FILE};
 use rustix::fs::{AtFlags, Mode, OFlags};
 use sha2::{Digest, Sha256};

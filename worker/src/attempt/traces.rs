@@ -4,12 +4,11 @@
 //! Opening a file of the task may block, so this runs on a blocking thread.
 
 use super::machine::{Input, ProcessEnd};
-use super::output;
 use super::reason::{LENGTH_MAX, error, reason};
+use crate::disk::layout::TaskLayout;
+use crate::disk::room::{Cause, Disk, Room, taken};
 use crate::files::open_below;
-use crate::layout::TaskLayout;
-use crate::room::{Cause, Disk, Room, taken};
-use crate::users::User;
+use crate::users::{User, output_files};
 pub use lote_keeper::setup::SetupStep;
 use lote_keeper::wire::{Cause as EndCause, SpawnError};
 use lote_types::model::{NodeError, OutputTo};
@@ -62,8 +61,8 @@ pub fn look(place: &TraceSources) -> Traces {
         place.output.as_ref().map_or((None, None), |(to, user)| (Some(to), user.as_ref()));
     let end = |path: Option<&String>, stream: PathBuf| {
         let end = match path {
-            Some(path) => output::read_end(path, user),
-            None => open_below(&place.node_root, &stream).and_then(output::end_of),
+            Some(path) => output_files::read_end(path, user),
+            None => open_below(&place.node_root, &stream).and_then(output_files::end_of),
         };
         end.unwrap_or_default()
     };

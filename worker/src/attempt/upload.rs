@@ -4,10 +4,10 @@
 use super::environment::expand;
 use super::pattern::{Match, Obstacle, Pattern, lies_in};
 use super::reason::both_ends;
-use super::transfer::{Error, Retries, Sink, retrying, shown};
-use crate::beneath::open_without_magic;
+use crate::disk::beneath::open_without_magic;
+use crate::disk::layout::TaskLayout;
 use crate::files::open_below;
-use crate::layout::TaskLayout;
+use crate::transfer::{Error, Retries, Sink, retrying, shown};
 use crate::users::rights::acting_in;
 use futures::stream::{self, StreamExt};
 use lote_keeper::wire::Credentials;

@@ -4,7 +4,7 @@
 //! minute, so that a directory of many files is read once and not once for each page.
 
 use super::{ENTRIES_MAX, NodeFiles, Root, TASK_DEPTH, or_packed, packs, refuse};
-use crate::layout::inside;
+use crate::disk::layout::inside;
 use lote_keeper::sys::boottime_ms;
 use lote_shared::file_names;
 use lote_types::model::NodeKey;

@@ -5,8 +5,7 @@
 use super::pack::{self, Item};
 use super::packs::{FOLDER, JOBS, Packs};
 use super::{Root, properties};
-use crate::attempt::directories::set_aside;
-use crate::layout::{job_path, removed};
+use crate::disk::layout::{job_path, removed, set_aside};
 use lote_keeper::removal::remove_tree;
 use rustix::fs::{FileType, OFlags, fstat};
 use smol_str::SmolStr;

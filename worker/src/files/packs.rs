@@ -10,7 +10,7 @@
 use super::TASK_DEPTH;
 use super::pack::{self, Item, Slot};
 use super::packing::Loose;
-use crate::layout::inside;
+use crate::disk::layout::inside;
 use lote_types::protocol::files::Error;
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::OFlags;

@@ -6,7 +6,7 @@ mod packed;
 use super::*;
 use lote_types::protocol::files::Entry;
 use rustix::fs::Mode;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{FileExt, symlink};
 
 struct Tree {
     base: tempfile::TempDir,

@@ -3,7 +3,7 @@
 //! The task's user can change the layer at any moment. So no path leaves the layer, and only that
 //! user's files are read.
 
-use crate::beneath::open_beneath;
+use crate::disk::beneath::open_beneath;
 use crate::users::namespace::is_real_root;
 use lote_shared::folders::index::{
     ENTRIES_MAX, Entry, Index, PATH_MAX, as_path, invalid, join, split,

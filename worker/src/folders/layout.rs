@@ -6,7 +6,7 @@
 
 use super::stage::StageRecord;
 use super::{paths_in, short_hash};
-use crate::room;
+use crate::disk::room;
 use lote_keeper::removal::remove_tree;
 use lote_shared::chunks::Manifest;
 use lote_shared::chunks::read::Reader;

@@ -2,10 +2,9 @@
 //! writes results into it as that user.
 
 use super::{Folders, blocking};
-use crate::attempt::output::as_user;
-use crate::user_process;
 use crate::users::here::People;
-use crate::users::{TaskUsers, User};
+use crate::users::output_files::as_user;
+use crate::users::{TaskUsers, User, user_process};
 use lote_keeper::wire::Credentials;
 use lote_shared::turns::Turns;
 use lote_types::model::Person;

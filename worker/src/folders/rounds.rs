@@ -8,7 +8,7 @@ use super::changes::{Base, Change, Changes, ContentSource, is_bytecode_folder};
 use super::layer::{Layer, LayerEntry};
 use super::stage::{Stage, StageRecord};
 use super::{Folders, blocking};
-use crate::attempt::transfer::Error;
+use crate::transfer::Error;
 use lote_shared::chunks::Manifest;
 use lote_shared::chunks::read::Reader;
 use lote_shared::folders::archive;

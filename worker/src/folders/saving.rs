@@ -4,7 +4,7 @@ use super::changes::{Base, Changes};
 use super::layout::Layout;
 use super::stage::{Stage, StageEnding, StageRecord};
 use super::{Folders, blocking, rounds, unsent};
-use crate::attempt::transfer::{Error, Retries, retrying};
+use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::{CHUNK, Manifest};
 use lote_shared::protocol::data::Request;
 use lote_types::protocol::delivery::Remark;

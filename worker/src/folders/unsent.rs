@@ -4,7 +4,7 @@
 use super::layer::{Layer, LayerEntry};
 use super::stage::{Stage, StageEnding};
 use super::{Folders, STAGES, blocking, make_folder, paths_in};
-use crate::attempt::transfer::Retries;
+use crate::transfer::Retries;
 use lote_shared::folders::index::{Index, as_path};
 use rustix::fs::{AtFlags, CWD, OFlags};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! Construction and validation of a worker's configuration.
 
-use crate::address::AnnouncedAddress;
-use crate::attempt::http::Limits;
-use crate::attempt::transfer::Retries;
 use crate::machine::Machine;
+use crate::machine::address::AnnouncedAddress;
 use crate::session::Coordinator;
+use crate::transfer::Retries;
+use crate::transfer::http::Limits;
 use crate::users::TaskUsers;
 use crate::{Error, WorkerConfig};
 use lote_keeper::client;
@@ -37,7 +37,7 @@ impl WorkerConfig {
             grace: Duration::from_secs(5),
             slurm_grace_ms: lote_types::spec::slurm::GRACE_MS,
             transfers: Limits::default(),
-            rates: crate::swarm::Rates::default(),
+            rates: crate::transfer::swarm::Rates::default(),
             retries: Retries::default(),
             user: user_name(),
             task_users: None,

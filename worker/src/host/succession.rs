@@ -5,9 +5,8 @@
 //! again.
 
 use super::stopping::stop_keeper;
-use lote_keeper::client;
 use lote_keeper::client::{Error, KeeperConfig, KeeperConnection};
-use lote_keeper::has_children;
+use lote_keeper::{client, has_children};
 use std::time::Duration;
 use tokio::time::Instant;
 

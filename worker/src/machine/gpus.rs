@@ -2,16 +2,14 @@
 //! passes in the driver's readings.
 
 use super::Holder;
-use super::driver::{Card, GpuLook, Reading, amd};
 use super::offer::{self, GpuChoice};
+use lote_gpus::{AMD_GPUS, Card, GpuLook, Reading, amd};
 use lote_types::model::{FaultSubject, GpuTrouble, GpuUse, MachineFault, NodeKey};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The environment variable that tells CUDA programs which GPUs they may use.
 pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
-/// The environment variable that tells programs which AMD GPUs they may use.
-pub const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 /// Ray refuses [`AMD_GPUS`] without this variable.
 const HIP_GPUS: &str = "HIP_VISIBLE_DEVICES";
 /// The variable that makes CUDA number GPUs in bus order, as the worker and `nvidia-smi` do. By
@@ -359,7 +357,7 @@ mod tests {
         gpus.update(look_at(&[0, 1, 2]), 0);
         assert_eq!(gpus.free(), ["0", "2"]);
 
-        gpus.update(crate::machine::reader::failed_look(&std::io::ErrorKind::TimedOut.into()), 0);
+        gpus.update(lote_gpus::reader::failed_look(&std::io::ErrorKind::TimedOut.into()), 0);
         assert_eq!((gpus.usable(), gpus.choose(1), gpus.choose(0)), (0, None, Some(Vec::new())));
 
         gpus.update(look_at(&[1, 2]), 0);

@@ -1,8 +1,8 @@
 //! Decides which of the machine's GPUs a worker offers, and under which names. A GPU keeps its name
 //! while drivers and cards come and go.
 
-use super::driver::{Card, Reading};
-use super::gpus::{AMD_GPUS, VISIBLE_GPUS};
+use super::gpus::VISIBLE_GPUS;
+use lote_gpus::{AMD_GPUS, Card, Reading};
 
 /// The operator's choice of GPUs.
 #[derive(Debug, Clone, Default)]

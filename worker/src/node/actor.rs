@@ -5,20 +5,20 @@
 //! them from the disk and the keeper. Running task processes are not affected.
 
 use super::journal::NodeJournal;
-use super::log::NodeLog;
-use super::machine::{Effect, NodeMachine, Now, Work};
+use super::machine::{Effect, NodeMachine};
 use super::retention::DirectoryName;
 use crate::attempt::actor::{
     AttemptActor, AttemptInput, AttemptName, AttemptRecipients, AttemptSubject, ConfirmIdle, Done,
     Progress, key, unnameable,
 };
-use crate::attempt::directories;
 use crate::attempt::machine::{Input, ProcessEnd};
+use crate::attempt::work::Work;
 use crate::context::{HostContext, NodeContext, guarded, signal};
-use crate::files::{Packs, Roots, Served};
-use crate::kept_logs;
-use crate::layout::{NODE_DIRECTORIES, NodeLayout, removed, task_path};
-use crate::room::Disk;
+use crate::disk::layout::{NODE_DIRECTORIES, NodeLayout, removed, set_aside, task_path};
+use crate::disk::room::Disk;
+use crate::files::log::NodeLog;
+use crate::files::{Packs, Roots, Served, kept_logs};
+use crate::machine::clock::Now;
 use crate::users::{TaskUsers, group_of, rights};
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message,
@@ -367,7 +367,7 @@ impl NodeActor {
         let aside = removed(root);
         let tasks = places.iter().filter_map(|place| task_path(&place.job_id, &place.task_id));
         let directories: Vec<(Option<PathBuf>, String)> =
-            tasks.map(|task| (directories::set_aside(&root.join(&task), &aside), task)).collect();
+            tasks.map(|task| (set_aside(&root.join(&task), &aside), task)).collect();
         let packs = Arc::clone(&self.packs);
         let kept = self.host.kept_logs.clone();
         let node = self.context.grant.node_id.clone();

@@ -26,7 +26,9 @@ mod reboot;
 mod setting_out;
 mod stopping;
 
-pub use effects::{Effect, Note, Now, Work};
+use crate::attempt::work::Work;
+use crate::machine::clock::Now;
+pub use effects::{Effect, Note};
 
 use super::prefetch::{Prefetch, worth_telling};
 use super::retention::{DirectoryName, RetainedDirectory, Retention};

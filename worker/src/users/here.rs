@@ -79,7 +79,7 @@ async fn ask(person: &Person) -> io::Result<Result<Person, String>> {
 }
 
 /// The name of the user with this id, from any directory service.
-pub(super) async fn name_of(id: u32) -> io::Result<Option<String>> {
+pub(crate) async fn name_of(id: u32) -> io::Result<Option<String>> {
     Ok(user(&id.to_string()).await?.map(|user| user.name))
 }
 

@@ -145,12 +145,6 @@ pub fn owner(directory: &Stat) -> Option<Credentials> {
     is_other.then_some(Credentials { user, group, also: group })
 }
 
-/// Whether set-user-ID programs in this folder have no effect.
-pub fn is_nosuid(folder: &Path) -> bool {
-    rustix::fs::statvfs(folder)
-        .is_ok_and(|mount| mount.f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -192,7 +186,7 @@ mod tests {
     fn a_node_is_its_pools() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("nodes/n/root");
-        for name in crate::layout::NODE_DIRECTORIES {
+        for name in crate::disk::layout::NODE_DIRECTORIES {
             fs::create_dir_all(root.join(name)).unwrap();
         }
         open_host(folder.path(), true).unwrap();

@@ -5,7 +5,7 @@ use super::course::{Effect, Input, SignalSender, StepCourse};
 use super::mpi::{MpiExchange, MpiReply};
 use super::sys::Signals;
 use super::wire::{self, BLOCK_BYTES, FromPart, Outbox, PartSpec, StreamRoute, TaskEvent, ToPart};
-use lote_terminal::tty::{LocalTerminal, RawMode};
+use lote_shared::tty::{LocalTerminal, RawMode};
 use lote_types::model::TerminalSize;
 use lote_types::spec::slurm::steps::StepEnd;
 use parking_lot::Mutex;

@@ -8,10 +8,10 @@ use lote_types::model::{
     UploadCondition,
 };
 use lote_worker::attempt::fetch::fetch_all;
-use lote_worker::attempt::http::{HttpStore, Limits};
-use lote_worker::attempt::transfer::Retries;
 use lote_worker::attempt::upload::{Reader, UploadContext, upload_all};
-use lote_worker::layout::TaskLayout;
+use lote_worker::disk::layout::TaskLayout;
+use lote_worker::transfer::Retries;
+use lote_worker::transfer::http::{HttpStore, Limits};
 use server::{Answer, Seen, Server, ok, status};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -5,7 +5,8 @@ mod runtime;
 
 pub use runtime::RuntimeError;
 
-use lote_worker::machine::{AMD_GPUS, GPU_UUIDS, GPUS, read_gpus};
+use lote_gpus::reader::read_gpus;
+use lote_gpus::{AMD_GPUS, GPU_UUIDS, GPUS};
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 use std::fs::File;

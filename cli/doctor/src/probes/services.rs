@@ -5,7 +5,7 @@
 
 use super::run_tool;
 use anyhow::{Context, ensure};
-use lote_worker::users::rights::is_nosuid;
+use lote_shared::machine::is_nosuid;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 

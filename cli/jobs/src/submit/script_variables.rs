@@ -7,9 +7,8 @@ use super::Submit;
 use super::prepare::Destination;
 use super::script_options::{ScriptKind, SubmittedScript};
 use super::slurm::ArrayRequest;
-use lote_types::spec::slurm::Order;
-use lote_types::spec::slurm::variables;
 use lote_types::spec::slurm::variables::JobFacts;
+use lote_types::spec::slurm::{Order, variables};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A program without `#SBATCH` lines gets at most these, because it could otherwise assume that it

@@ -9,7 +9,7 @@ use lote_client::Client;
 use lote_client::interrupts::Interrupts;
 use lote_client::jobs::reference;
 use lote_client::options::client;
-use lote_terminal::tty::LocalTerminal;
+use lote_shared::tty::LocalTerminal;
 use lote_types::model::{Terminal, TerminalSize};
 use std::ops::ControlFlow;
 use std::process::ExitCode;

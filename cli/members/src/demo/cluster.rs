@@ -9,7 +9,7 @@ use lote_api::status::{self, Status};
 use lote_client::Client;
 use lote_client::env_file::ENV_FILE;
 use lote_types::model::MemberRole;
-use lote_worker::swarm::{DOWNLOAD_LOG_TARGET, DownloadedBytes};
+use lote_worker::transfer::swarm::{DOWNLOAD_LOG_TARGET, DownloadedBytes};
 use serde::Deserialize;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -11,13 +11,12 @@ use anyhow::{Context, bail, ensure};
 use lote_shared::clock;
 use lote_types::model::MemberRole;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process};
-use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 /// How long a process may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,11 +13,10 @@ use lote_jobs::shell::forward::carry;
 use lote_jobs::submit::place::PlaceOptions;
 use lote_steps::course::{EndingRules, StepCourse};
 use lote_steps::environment::{Variables, capture};
-use lote_steps::hosts;
 use lote_steps::launcher::{ConnectedPart, Launcher, terminal_size};
-use lote_steps::streams;
 use lote_steps::sys::Signals;
 use lote_steps::wire::{PartSpec, RankSpec, StreamRoute};
+use lote_steps::{hosts, streams};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 

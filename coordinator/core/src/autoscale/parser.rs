@@ -4,9 +4,8 @@
 //! lists instead of left-leaning trees. So the depth of the syntax tree depends on a formula's
 //! nesting, not on its length.
 
-use super::functions;
 use super::lexer::Token;
-use super::{STATEMENTS_MAX, SourcePosition, SyntaxError};
+use super::{STATEMENTS_MAX, SourcePosition, SyntaxError, functions};
 
 /// Maximum nesting depth of brackets, unary operators and conditional branches.
 const DEPTH_MAX: usize = 64;

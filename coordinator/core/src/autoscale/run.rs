@@ -1,10 +1,9 @@
 //! Evaluates a formula.
 
-use super::functions;
 use super::parser::{Expression, Kind, Member, Statement, Variable};
 use super::sampling::{self, Lack};
 use super::value::{self, Value, option_name};
-use super::{Inputs, Run, RunError, RunErrorCode, SourcePosition, Targets};
+use super::{Inputs, Run, RunError, RunErrorCode, SourcePosition, Targets, functions};
 use lote_types::model::DeallocationOption;
 use std::collections::BTreeMap;
 

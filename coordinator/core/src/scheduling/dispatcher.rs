@@ -29,8 +29,7 @@ use self::preempt::UnplacedTasks;
 use self::successors::Successors;
 use super::near::NodesByLocality;
 use crate::state::query::{ReadyJob, ReadyPool};
-use crate::state::task_set;
-use crate::state::{Action, Cluster, DispatchNode, Needs, held_slots_max};
+use crate::state::{Action, Cluster, DispatchNode, Needs, held_slots_max, task_set};
 use lote_types::model::{
     AccountId, AttemptRef, FillType, JobKey, NodeKey, PoolKey, TaskKey, Timestamp,
 };

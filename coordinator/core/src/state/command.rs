@@ -27,13 +27,10 @@ use super::version::{ClusterVersion, VersionSupportReport};
 use super::versions;
 use crate::autoscale::Targets;
 use lote_types::model::{
-    AccountId, AttemptFacts, AttemptRef, DeallocationOption, DisableTasks, HookReport,
-    HostCapacity, HostCondition, HostKey, HostSurvey, IdleReport, JobId, NodeError, NodeKey,
-    PoolId, PoolKey, ResizeError, Span, StartTaskInfo, TaskId, Timestamp,
-};
-use lote_types::model::{
-    ApplicationId, BootId, JobEnd, JobKey, MachineLoad, MemberRole, Producer, ScheduleId,
-    ScheduleKey, TokenId,
+    AccountId, ApplicationId, AttemptFacts, AttemptRef, BootId, DeallocationOption, DisableTasks,
+    HookReport, HostCapacity, HostCondition, HostKey, HostSurvey, IdleReport, JobEnd, JobId,
+    JobKey, MachineLoad, MemberRole, NodeError, NodeKey, PoolId, PoolKey, Producer, ResizeError,
+    ScheduleId, ScheduleKey, Span, StartTaskInfo, TaskId, Timestamp, TokenId,
 };
 use lote_types::protocol::codec;
 use lote_types::protocol::host::{AttemptReport, NodePhase};

@@ -9,11 +9,10 @@
 //! reply (a report that already arrived is then refused as outdated).
 
 use super::command::{Action, Command, IdempotencyKey, TaskAdd};
-use super::keys;
 use super::reply::{Outcome, Refusal, Reply, Version};
 use super::step::Step;
 use super::version::ClusterVersion;
-use super::versions;
+use super::{keys, versions};
 use lote_types::model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};

@@ -32,8 +32,8 @@ use super::pools::node_changes::NodeTransition;
 use super::queue::{Queue, QueueEntry};
 use super::records::{
     AccountRecord, ApplicationRecord, ChoreKind, HostRecord, JobRecord, NodeRecord, PoolRecord,
+    ScheduleRecord, TaskRecord,
 };
-use super::records::{ScheduleRecord, TaskRecord};
 use super::tasks::arrays::Arrays;
 use super::tasks::task_set::TaskSet;
 use super::versions::rows::{JobRows, PoolRows};

@@ -32,8 +32,6 @@ use super::cluster::{Cluster, Event, LoadError};
 use super::command::{Condition, CursorKey};
 use super::cursors::{CursorRecord, Work};
 use super::index::{Deadline, Job};
-use super::keys;
-use super::people;
 use super::people::quotas::Queued;
 use super::records::JobRecord;
 use super::reply::{Outcome, Refusal, RefusalCode, Reply, Version};
@@ -41,6 +39,7 @@ use super::rows::JobChange;
 use super::step::Step;
 use super::tasks::leftovers;
 use super::version::ClusterVersion;
+use super::{keys, people};
 use lote_types::model::{
     AccountId, AllTasksAction, DisableTasks, ExitJobAction, JobId, JobKey, JobState, ScheduleId,
     ScheduleKey, TaskFailureAction, Timestamp,

@@ -15,10 +15,9 @@
 use super::access::{AccessChange, Rights};
 use super::cluster::Cluster;
 use super::command::{Action, NodeChange, PackageChange, ScheduleChange, TaskAdd};
-use super::keys;
 use super::reply::{MembershipCode as Code, Outcome, Refusal, RefusalCode, Reply};
 use super::step::{ROW_VERSION, Step};
-use super::versions;
+use super::{keys, versions};
 use lote_types::model::{FaultRules, Timestamp};
 use lote_types::protocol::build::Build;
 use lote_types::protocol::codec;

@@ -7,10 +7,9 @@
 use super::blobs::{check_target, version_of};
 use super::body::{Body, Stored};
 use super::call::Call;
-use super::copy;
 use super::error::{Code, Error};
-use super::respond;
 use super::sums::Sums;
+use super::{copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use lote_core::state::blobs::{BlobAction, BlobExtra};

@@ -1,13 +1,12 @@
 //! Operations on blobs, except for block list operations.
 
-use super::BlobApi;
 use super::body::{Body, Stored};
 use super::call::Call;
 use super::error::{Code, Error};
-use super::range;
 use super::respond::{self, BlobFacts};
 use super::structured::{self, Encoder};
 use super::sums::{SumKinds, Sums};
+use super::{BlobApi, range};
 use crate::data::address::is_blob_name;
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;

@@ -4,16 +4,14 @@
 //! blob was written in between, the commit is refused and composed again
 //! (`docs/development/decisions/0003-blob-extents.md`).
 
-use super::BlobApi;
 use super::blobs::{check_target, version_of};
 use super::body::{Body, Stored};
 use super::call::Call;
 use super::containers::xml_body;
-use super::copy;
 use super::error::{Code, Error};
-use super::respond;
 use super::sums::{SumKinds, Sums};
 use super::xml::{self, Source};
+use super::{BlobApi, copy, respond};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use base64::Engine as _;

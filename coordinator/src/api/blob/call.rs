@@ -22,8 +22,7 @@ use lote_core::state::audit::Agent;
 use lote_core::state::blobs::{BlobAction, Headers, Metadata};
 use lote_core::state::reply::Version;
 use lote_core::state::{Condition, Outcome, Refusal, RefusalCode, Reply};
-use lote_types::model::Owner;
-use lote_types::model::Timestamp;
+use lote_types::model::{Owner, Timestamp};
 use std::net::IpAddr;
 
 /// Maximum total length of metadata names and values.

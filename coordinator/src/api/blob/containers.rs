@@ -13,8 +13,7 @@ use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use lote_core::state::Outcome;
-use lote_core::state::blobs::owners;
-use lote_core::state::blobs::{BlobAction, Container, Item};
+use lote_core::state::blobs::{BlobAction, Container, Item, owners};
 use lote_core::state::reply::Version;
 
 /// Maximum number of entries per page.

@@ -7,9 +7,8 @@ use crate::clock;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
-use lote_core::state::blobs::leases;
 use lote_core::state::blobs::leases::{Lease, LeaseChange, LeaseState, Leased};
-use lote_core::state::blobs::{Blob, BlobAction};
+use lote_core::state::blobs::{Blob, BlobAction, leases};
 use lote_core::state::{Outcome, Refusal, RefusalCode};
 use uuid::Uuid;
 

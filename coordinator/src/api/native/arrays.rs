@@ -28,7 +28,7 @@ fn one() -> u32 {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Array {
+pub(in crate::api) struct Array {
     first: u32,
     last: u32,
     #[serde(default = "one")]
@@ -38,7 +38,7 @@ pub(super) struct Array {
 }
 
 impl Array {
-    pub(super) fn into_tasks(mut self) -> Result<TaskArray, Error> {
+    pub(in crate::api) fn into_tasks(mut self) -> Result<TaskArray, Error> {
         let invalid =
             |name, value: u32, reason| Err(Error::property(name, &value.to_string(), reason));
         if self.step == 0 {

@@ -9,10 +9,8 @@ use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::partitions::{Host, Outage, PATH, Partition, Partitions, PersonLimits};
 use lote_core::state::people::shares::{CORES, GPUS, MEMORY};
-use lote_core::state::{Cluster, ClusterVersion, NodeRecord};
-use lote_core::state::{HostRecord, HostState};
-use lote_types::model::{HostKey, PoolKey};
-use lote_types::model::{RANKS_PROTOCOL, Timestamp};
+use lote_core::state::{Cluster, ClusterVersion, HostRecord, HostState, NodeRecord};
+use lote_types::model::{HostKey, PoolKey, RANKS_PROTOCOL, Timestamp};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 

@@ -72,7 +72,7 @@ async fn whose(
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct VouchedRequest {
+pub(in crate::api) struct VouchedRequest {
     /// The text for which the worker attests the sender: the job's id, a newline, and the body of
     /// an `addtaskcollection` or array request.
     pub request: String,
@@ -175,7 +175,7 @@ pub(crate) fn run_as(add: &mut TaskAdd, person: &Person, who: &Who) -> Result<()
 
 /// Checks that the caller may add tasks to the job `id`. `person` is the user as whom the tasks
 /// run, if any.
-pub(super) async fn may_add(
+pub(in crate::api) async fn may_add(
     api: &BatchApi,
     caller: (&Who, AccountId),
     id: &str,
@@ -187,7 +187,7 @@ pub(super) async fn may_add(
 
 /// Refuses tasks that would run as `person` in another user's job, from which they would take
 /// variables and names.
-pub(super) fn check_same_person(
+pub(in crate::api) fn check_same_person(
     api: &BatchApi,
     job: &AccessProperties,
     person: Option<&Person>,

@@ -13,8 +13,7 @@ use crate::data::address::is_container_name;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};
 use lote_api::submission::{StoreGrant, StoreRequest};
-use lote_core::state::blobs::BlobAction;
-use lote_core::state::blobs::owners;
+use lote_core::state::blobs::{BlobAction, owners};
 use lote_core::state::{Action, Cluster, ClusterVersion, RefusalCode};
 use lote_types::model::{Owner, Timestamp};
 

@@ -38,9 +38,8 @@ use record::Record;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use writer::{Op, Writer};
 
 /// A callback that runs once a write is durable or has failed.

@@ -14,12 +14,11 @@ use lote_shared::chunks;
 use lote_types::protocol::condition::FullDisk;
 use openraft::Raft;
 use parking_lot::Mutex;
-use std::fmt;
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio::sync::watch;
 
 const MIB: u64 = 1024 * 1024;

@@ -6,10 +6,9 @@
 //! too, because a recovered cluster may name that peer in an entry after the snapshot.
 
 use super::forward::{self, Forwarded, HasLost};
-use super::link;
-use super::transfer;
 use super::transport::Links;
 use super::wire::{self, RaftAnswer, RaftQuestion};
+use super::{link, transfer};
 use crate::replication::apply::machine::Machine;
 use crate::replication::apply::state_machine::StateMachine;
 use crate::replication::clock::Time;

@@ -301,7 +301,8 @@ pub enum SnapshotAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::{Payload, types::TypeConfig};
+    use crate::replication::Payload;
+    use crate::replication::types::TypeConfig;
     use lote_types::model::Timestamp;
     use openraft::EntryPayload;
 

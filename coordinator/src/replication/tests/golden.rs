@@ -29,11 +29,10 @@ use lote_core::state::access::{AccessChange, AccessToken, Rights};
 use lote_core::state::blobs::{AccessPolicy, BlobAction, BlobExtra, Copied, Headers};
 use lote_core::state::certificates::CertificateChange;
 use lote_core::state::command::{CursorKey, KeyChange, PackageChange, SteppedRange, TaskArray};
-use lote_core::state::keys;
 use lote_core::state::keys::Table;
 use lote_core::state::testing::{ACCOUNT, World, job_id, job_spec, random, task_add, task_id};
 use lote_core::state::version::OLDEST;
-use lote_core::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey};
+use lote_core::state::{Action, Cluster, ClusterVersion, Command, Condition, IdempotencyKey, keys};
 use lote_shared::chunks::{Manifest, Position, Tree, tree};
 use lote_types::model::{
     ApplicationId, Attempt, AttemptFacts, AttemptRef, JobEnd, JobKey, Resources, TaskKey, Timestamp,

@@ -4,8 +4,7 @@
 use super::members::{Node, introduce, leader, until, voters, voting};
 use crate::members::{CoordinatorRoster, take_out};
 use crate::replication::MemberId;
-use lote_core::state::Replacing;
-use lote_core::state::{Action, Admission, MembershipCode, Outcome, RefusalCode, keys};
+use lote_core::state::{Action, Admission, MembershipCode, Outcome, RefusalCode, Replacing, keys};
 use lote_shared::network::{PeerId, Role};
 use lote_types::model::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};

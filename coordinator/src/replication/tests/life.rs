@@ -2,8 +2,7 @@
 
 use super::toy::{self, PANIC, Running, config, start};
 use crate::engine::Unavailable;
-use crate::replication::log;
-use crate::replication::{Error, Role};
+use crate::replication::{Error, Role, log};
 use lote_core::state::Outcome;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

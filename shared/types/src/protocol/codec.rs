@@ -6,7 +6,8 @@
 //! golden-bytes tests pin them.
 
 use bincode::Options;
-use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::cell::Cell;
 use std::io::{self, Write};
 

@@ -1,6 +1,6 @@
-//! The worker's side of downloading a large file. Like `lote_worker::swarm`, the worker asks the
-//! leader for sources, abandons a source that is silent or has no data for too long, and reports
-//! its progress.
+//! The worker's side of downloading a large file. Like `lote_worker::transfer::swarm`, the worker
+//! asks the leader for sources, abandons a source that is silent or has no data for too long, and
+//! reports its progress.
 
 use super::{Timer, Worker, WorkerEnvironment};
 use crate::links::FILE;

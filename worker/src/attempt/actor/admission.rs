@@ -7,10 +7,10 @@
 
 use super::{AttemptActor, AttemptName, AttemptSubject, Progress};
 use crate::attempt::machine::{Effects, Input};
-use crate::attempt::output::as_user;
 use crate::context::{HostContext, guarded};
 use crate::hooks::HookJob;
 use crate::users::User;
+use crate::users::output_files::as_user;
 use actix::Context;
 use lote_types::model::{AttemptOutcome, RestartCause, SetupFailure, SetupLack};
 use std::path::Path;

@@ -7,11 +7,12 @@ use crate::attempt::versions::{SavedAttempt, task_for_keeper};
 use crate::attempt::words::words;
 use crate::attempt::{coordination, output, process, sent_files, slurm_commands};
 use crate::users::ids::is_pool_id;
-use crate::users::rights::{acting_as, is_nosuid};
+use crate::users::rights::acting_as;
 use crate::users::{TaskUsers, group_of};
 use actix::{AsyncContext, Context};
 use lote_keeper::process::ProcessSpec;
 use lote_keeper::wire::{Request, SpawnError};
+use lote_shared::machine::is_nosuid;
 use lote_types::model::{
     Assignment, Container, EnvironmentSetting, FailureInfo, Terminal, TerminalSize, UserIdentity,
 };

@@ -4,6 +4,7 @@
 use super::AttemptActor;
 use crate::attempt::machine::Input;
 use crate::attempt::{directories, fetch, output, sent_files, unpack};
+use crate::users::output_files;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use lote_types::model::ResourceFile;
 use lote_types::protocol::host::Part;
@@ -111,7 +112,7 @@ impl AttemptActor {
         let cancel = CancellationToken::new();
         let cancel_on_drop = cancel.clone().drop_guard();
         let check = tokio::task::spawn_blocking(move || {
-            output::as_user(user.as_ref(), || sent_files::verify(&working, &sums, &cancel))
+            output_files::as_user(user.as_ref(), || sent_files::verify(&working, &sums, &cancel))
         });
 
         self.transfer = Some(ctx.spawn(check.into_actor(self).map(move |checked, actor, ctx| {

@@ -2,8 +2,9 @@
 
 use super::{AttemptActor, AttemptSubject};
 use crate::attempt::container::{GpuAccess, ResourceLimits};
-use crate::machine::{GPU_UUIDS, Holder, Machine, Seat, VISIBLE_GPUS};
+use crate::machine::{Holder, Machine, Seat, VISIBLE_GPUS};
 use crate::users::{TaskUsers, group_of};
+use lote_gpus::GPU_UUIDS;
 use lote_keeper::process::ProcessSpec;
 use lote_types::model::VisibleGpus;
 use lote_types::protocol::host::{Part, TaskLaunch};

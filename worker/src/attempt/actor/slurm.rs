@@ -3,13 +3,13 @@
 
 use super::{AttemptActor, AttemptSubject, TRACES_WITHIN};
 use crate::attempt::notices::RunEnd;
-use crate::attempt::output;
-use crate::{files, sendmail};
+use crate::files;
+use crate::machine::sendmail;
+use crate::users::output_files;
 use lote_types::model::{AFTER_VARIABLE, AttemptOutcome, Others};
-use lote_types::spec::slurm::Order;
 use lote_types::spec::slurm::mail::Event;
-use lote_types::spec::slurm::steps;
 use lote_types::spec::slurm::steps::{OverMemory, REPORTED_BYTES_MAX, ReportedSteps};
+use lote_types::spec::slurm::{Order, steps};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -110,7 +110,7 @@ impl AttemptActor {
         let log = directory.join(steps::LOG);
         let work = tokio::task::spawn_blocking(move || {
             if let Some(((line, path), user)) = line
-                && let Err(error) = output::append(&path, user.as_ref(), &line)
+                && let Err(error) = output_files::append(&path, user.as_ref(), &line)
             {
                 tracing::debug!(%error, path, "could not say in a job's output why it ended");
             }

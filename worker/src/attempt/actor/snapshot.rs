@@ -4,9 +4,9 @@
 use super::AttemptActor;
 use crate::attempt::fetch::local_failure;
 use crate::attempt::machine::Input;
-use crate::attempt::output::as_user;
 use crate::folders::blocking;
 use crate::folders::stage::{Stage, StageRecord};
+use crate::users::output_files::as_user;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures::future::OptionFuture;
 use lote_shared::c_library::libc_version;

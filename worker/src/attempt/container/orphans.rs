@@ -5,10 +5,9 @@
 //! spares other hosts the search.
 
 use lote_types::model::BootId;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 pub(super) const BOOT_LABEL: &str = "lote.boot";
 const FOLDER: &str = "container-boots";

@@ -1,13 +1,12 @@
-use super::super::transfer::{Error as TransferError, FileToFetch, Page};
 use super::*;
+use crate::transfer::{Error as TransferError, FileToFetch, Page};
 use futures::future::BoxFuture;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use zip::System;
-use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
+use zip::{System, ZipWriter};
 
 fn zipped(fill: impl FnOnce(&mut ZipWriter<io::Cursor<Vec<u8>>>)) -> Vec<u8> {
     let mut writer = ZipWriter::new(io::Cursor::new(Vec::new()));

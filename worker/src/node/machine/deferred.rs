@@ -1,7 +1,8 @@
 //! Attempts that hold their slots for a while before they count as started, for example during a
 //! prolog.
 
-use super::{Effect, NodeMachine, Now, SHORT_TASK_MS};
+use super::{Effect, NodeMachine, SHORT_TASK_MS};
+use crate::machine::clock::Now;
 use lote_types::model::AttemptRef;
 
 impl NodeMachine {

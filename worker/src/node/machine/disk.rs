@@ -1,6 +1,7 @@
 //! Handles a nearly full disk on a node.
 
-use super::{Effect, Leaving, NodeMachine, Note, Now, SWEEP_EVERY_MS, SWEEP_MAX};
+use super::{Effect, Leaving, NodeMachine, Note, SWEEP_EVERY_MS, SWEEP_MAX};
+use crate::machine::clock::Now;
 use lote_types::model::{AttemptOutcome, NodeError};
 use lote_types::protocol::host::NodePhase;
 

@@ -1,54 +1,22 @@
-//! The inputs and outputs of the node's state machine: clocks, attempts to run, journal records and
-//! effects.
+//! The outputs of the node's state machine: journal records and effects.
 //!
 //! Only journal records (`Note`, stored by `node::journal`) survive a restart of the worker;
 //! everything else is held in memory.
 
 #[cfg(doc)]
 use super::NodeMachine;
+use crate::attempt::work::Work;
 use crate::node::retention::{DirectoryName, RetainedDirectory};
-use lote_types::model::{AttemptRef, IdleQuestion, StartTaskInfo, TaskKey, Timestamp};
-use lote_types::protocol::host::{
-    HostMessage, KillReason, NodeGrant, Part, SharedJobData, TaskLaunch,
-};
+use lote_types::model::{AttemptRef, IdleQuestion, StartTaskInfo};
+use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant};
 use smol_str::SmolStr;
 use std::sync::Arc;
-
-/// The current time on the host's two clocks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
-    /// Boot clock, for durations.
-    pub ms: u64,
-    /// Cluster time, for reports.
-    pub time: Timestamp,
-}
-
-/// An attempt to run: its launch data and the data shared by its job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Work {
-    pub job: Arc<SharedJobData>,
-    pub launch: TaskLaunch,
-}
 
 impl Work {
     pub(super) fn place(&self) -> DirectoryName {
         DirectoryName {
             job_id: self.job.job_id.clone(),
             task_id: self.launch.spec.id.as_str().into(),
-        }
-    }
-
-    /// Whether this is a job preparation or release task (a "chore"). Chores take no slot. The main
-    /// command of a multi-node task takes none either, but is not a chore.
-    pub fn is_chore(&self) -> bool {
-        self.launch.slots == 0 && self.launch.part == Part::Whole
-    }
-
-    /// The task in whose directory the attempt runs.
-    pub fn owner(&self) -> TaskKey {
-        match self.launch.part {
-            Part::Coordination { task, .. } => task,
-            Part::Whole | Part::Application => self.launch.attempt.task,
         }
     }
 }

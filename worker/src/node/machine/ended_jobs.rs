@@ -4,7 +4,8 @@
 //! Nodes must ask, because the leader does not know on which nodes a job had tasks. A lost query or
 //! reply only delays the packing.
 
-use super::{Effect, NodeMachine, Now};
+use super::{Effect, NodeMachine};
+use crate::machine::clock::Now;
 use lote_types::protocol::host::HostMessage;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;

@@ -2,7 +2,8 @@
 //! attempt's error line is sent right after its end report; other details are batched, so that many
 //! share one message.
 
-use super::{Effect, FLUSH_AT_COUNT, NodeMachine, Now};
+use super::{Effect, FLUSH_AT_COUNT, NodeMachine};
+use crate::machine::clock::Now;
 use lote_types::model::{AttemptFacts, AttemptRef, NOTABLE_RUN_MS, Others, Usage};
 use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeMap;

@@ -3,7 +3,8 @@
 //! node missed the deletion.
 
 use super::super::retention::{DirectoryName, Retention};
-use super::{Effect, NodeMachine, Note, Now};
+use super::{Effect, NodeMachine, Note};
+use crate::machine::clock::Now;
 use lote_types::model::{AttemptFacts, AttemptRef, TaskKey};
 use lote_types::protocol::host::HostMessage;
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
 //! Handlers for the leader's messages about the node's attempts.
 
 use super::super::retention::DirectoryName;
-use super::{Effect, NodeMachine, Note, Now};
+use super::{Effect, NodeMachine, Note};
+use crate::machine::clock::Now;
 use lote_types::model::{AttemptOutcome, AttemptRef};
 use lote_types::protocol::host::{HostMessage, KillReason, LeaderMessage, TaskDirectory};
 use std::collections::BTreeSet;

@@ -5,7 +5,8 @@
 //! since the leader assigns no tasks before the confirmation.
 
 use super::setting_out::Missing;
-use super::{Effect, Leaving, NodeMachine, Note, Now};
+use super::{Effect, Leaving, NodeMachine, Note};
+use crate::machine::clock::Now;
 use crate::node::start::StartTaskProgress;
 use lote_types::model::{AttemptOutcome, Timestamp};
 use lote_types::protocol::host::{HostMessage, KillReason, NodeGrant, NodePhase};

@@ -4,7 +4,8 @@
 //! task may have expired. So such a node waits for the leader to resend its configuration (grant)
 //! in the next session.
 
-use super::{Effect, Leaving, NodeMachine, Now};
+use super::{Effect, Leaving, NodeMachine};
+use crate::machine::clock::Now;
 use crate::node::start::StartTaskProgress;
 use lote_types::model::{NodeError, TaskResult};
 use lote_types::protocol::host::{NodeGrant, NodePhase};

@@ -1,6 +1,8 @@
 //! Winds a node down when its worker stops or its machine shuts down.
 
-use super::{Effect, NodeMachine, Now, Work};
+use super::{Effect, NodeMachine};
+use crate::attempt::work::Work;
+use crate::machine::clock::Now;
 use lote_types::model::{AttemptOutcome, AttemptRef};
 use lote_types::protocol::host::NodePhase;
 use std::sync::Arc;

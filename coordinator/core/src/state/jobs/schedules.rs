@@ -10,13 +10,12 @@ use crate::state::cluster::{Cluster, Event, LoadError};
 use crate::state::command::{Condition, CursorKey, ScheduleChange};
 use crate::state::cursors::{CursorRecord, Work};
 use crate::state::index::{Deadline, Schedule};
-use crate::state::keys;
 use crate::state::people::owner_of;
 use crate::state::people::quotas::Queued;
 use crate::state::records::ScheduleRecord;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
-use crate::state::rows;
 use crate::state::step::Step;
+use crate::state::{keys, rows};
 use lote_types::model::{
     AccountId, JobId, JobKey, JobState, MetadataItem, NOTIFY_METADATA, NOTIFY_SUFFIX, ScheduleId,
     ScheduleKey, ScheduleState, Timestamp,

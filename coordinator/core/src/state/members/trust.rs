@@ -114,12 +114,11 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::Replacing;
     use crate::state::command::TokenClaim;
     use crate::state::records::ClusterSettings;
     use crate::state::reply::RefusalCode;
     use crate::state::testing::{World, coordinator, worker};
-    use crate::state::{Action, Admission};
+    use crate::state::{Action, Admission, Replacing};
 
     #[test]
     fn a_token_grants_trust_once() {

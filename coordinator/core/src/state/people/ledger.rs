@@ -311,8 +311,7 @@ mod tests {
     use super::*;
     use crate::state::Action;
     use crate::state::testing::*;
-    use lote_types::model::AttemptFacts;
-    use lote_types::model::{AttemptRef, Resources};
+    use lote_types::model::{AttemptFacts, AttemptRef, Resources};
     use lote_types::protocol::host::{AttemptEnd, AttemptReport};
 
     /// All ledger entries from day `since`, both in memory and in pages.

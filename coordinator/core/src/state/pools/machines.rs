@@ -7,8 +7,7 @@
 
 pub use super::rules::FIRST_POOL;
 use crate::autoscale::Targets;
-use crate::state::cluster::Cluster;
-use crate::state::cluster::Event;
+use crate::state::cluster::{Cluster, Event};
 use crate::state::command::Condition;
 use crate::state::cursors::Work;
 use crate::state::records::{HostRecord, HostState, NodeRecord};

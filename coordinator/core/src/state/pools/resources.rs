@@ -5,15 +5,14 @@
 //! assignment to a node until its processes have ended, so neither a machine nor a limit is ever
 //! promised twice, whichever pools, nodes and hosts share it.
 
-use crate::state::INSTANCES_MAX;
 use crate::state::cluster::Cluster;
 use crate::state::index::{Job, Node};
-use crate::state::keys;
 use crate::state::records::TaskRecord;
 use crate::state::reply::{Outcome, Refusal, RefusalCode, Reply};
 use crate::state::rows::JobChange;
 use crate::state::step::Step;
 use crate::state::tasks::wait_reason::WaitReason;
+use crate::state::{INSTANCES_MAX, keys};
 use lote_types::model::{
     AccountId, AttemptOutcome, Demand, Grant, HostCapacity, HostKey, JobId, JobKey, Machine,
     NodeKey, Resources, TaskKey,

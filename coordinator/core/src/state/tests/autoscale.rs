@@ -1,12 +1,11 @@
 //! Pools that are scaled by a formula (`autoscale.md` §1, §9, §13), as far as the core decides it.
 
 use crate::autoscale::{Sampled, Samples, Targets};
-use crate::state::RefusalCode as Code;
 use crate::state::autoscale::{PoolCounts, ScalingChange, ScalingError, ScalingRun, TaskSums};
 use crate::state::command::{Action, Condition};
 use crate::state::keys::{self, Table};
 use crate::state::testing::*;
-use crate::state::{Reply, TaskPlace};
+use crate::state::{RefusalCode as Code, Reply, TaskPlace};
 use lote_types::model::*;
 use lote_types::spec::*;
 

@@ -1,8 +1,7 @@
 //! Tests the scenarios of `jobs-and-tasks.md` §13.3 (only the parts that the state machine
 //! decides), and large dependency fan-outs.
 
-use crate::state::command::TaskAdd;
-use crate::state::command::{Action, Condition, CursorKey};
+use crate::state::command::{Action, Condition, CursorKey, TaskAdd};
 use crate::state::testing::*;
 use crate::state::{Cluster, Outcome, RECORDS_MAX, RefusalCode, TaskPlace};
 use lote_types::model::*;

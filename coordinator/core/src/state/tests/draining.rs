@@ -1,9 +1,8 @@
 //! Draining and maintenance of workers that are running tasks.
 
-use crate::state::Replacing;
 use crate::state::command::{Action, NodeChange};
 use crate::state::testing::*;
-use crate::state::{Event, HostState, MembershipCode, RefusalCode, Reply, TaskPlace};
+use crate::state::{Event, HostState, MembershipCode, RefusalCode, Replacing, Reply, TaskPlace};
 use lote_types::model::*;
 
 const PEER: &str = "peer-p-host-0";

@@ -1,12 +1,12 @@
 //! Cluster membership: admission, tokens, replacement and removal of members, and which hosts may
 //! join.
 
-use crate::state::Replacing;
 use crate::state::command::{Action, Admission, TokenClaim};
 use crate::state::members::{COORDINATORS_MAX, TOKEN_KEPT_MS, TOKENS_MAX};
 use crate::state::testing::*;
 use crate::state::{
-    ClusterSettings, Event, HostState, MembershipCode, Outcome, RefusalCode, Reply, TaskPlace,
+    ClusterSettings, Event, HostState, MembershipCode, Outcome, RefusalCode, Replacing, Reply,
+    TaskPlace,
 };
 use lote_types::model::*;
 

@@ -1,10 +1,9 @@
 //! The cluster version: which builds may run at it, and when it is raised.
 
-use crate::state::Replacing;
 use crate::state::command::Action;
 use crate::state::testing::*;
 use crate::state::version::*;
-use crate::state::{LoadError, MembershipCode, Outcome, RefusalCode};
+use crate::state::{LoadError, MembershipCode, Outcome, RefusalCode, Replacing};
 use lote_types::protocol::build::Build;
 use std::collections::BTreeMap;
 

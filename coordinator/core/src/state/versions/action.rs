@@ -18,9 +18,8 @@ use lote_types::model::{
     TaskTies, Timestamp, TokenId, Usage,
 };
 use lote_types::protocol::host::{AttemptReport, NodePhase};
-use lote_types::versions::job::ResourceRequest;
 use lote_types::versions::job::{
-    AutoPool, JobExtra, JobPatch, JobSpec, SchedulePatch, ScheduleSpec,
+    AutoPool, JobExtra, JobPatch, JobSpec, ResourceRequest, SchedulePatch, ScheduleSpec,
 };
 use lote_types::versions::pool::{PoolExtra, PoolPatch, PoolSpec};
 use lote_types::versions::task::{TaskExtra, TaskSpec};

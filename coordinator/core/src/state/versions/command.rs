@@ -1,7 +1,6 @@
 //! Converts commands to and from the format of the older releases.
 
-use super::VERSION;
-use super::action as released;
+use super::{VERSION, action as released};
 use crate::state::audit::AuditedChange;
 use crate::state::command::{
     Action, Command, Replacing, SIZE_MAX, ScheduleChange, TaskAdd, TaskArray,

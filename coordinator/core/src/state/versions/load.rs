@@ -1,9 +1,8 @@
 //! Loads pools, jobs, schedules, arrays and task specs from rows in the format of the older
 //! releases.
 
-use super::VERSION;
-use super::records as released;
 use super::rows::ReleasedRows;
+use super::{VERSION, records as released};
 use crate::state::cluster::LoadError;
 use crate::state::index::{Job, Pool, Schedule};
 use crate::state::keys::Table;

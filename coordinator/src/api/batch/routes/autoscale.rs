@@ -2,12 +2,11 @@
 
 use super::pools::named;
 use super::{element, written};
-use crate::api::batch::answers;
 use crate::api::batch::call::Call;
 use crate::api::batch::errors::{Code, Error};
-use crate::api::batch::lookup;
 use crate::api::batch::requests::autoscale as requests;
 use crate::api::batch::response::Answer;
+use crate::api::batch::{answers, lookup};
 use lote_core::leader::scaling::FormulaContext;
 use lote_core::state::autoscale::ScalingRun;
 use lote_core::state::{Action, Condition};

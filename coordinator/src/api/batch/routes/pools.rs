@@ -1,18 +1,16 @@
 //! Pools (`pools-and-nodes.md` §4–§6).
 
 use super::{certificates, collect, created, field, list_answer, page_of, selected, written};
-use crate::api::batch::answers;
 use crate::api::batch::call::Call;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::json::{Object, Select};
-use crate::api::batch::lookup;
 use crate::api::batch::requests::pool as requests;
 use crate::api::batch::response::{Answer, row};
 use crate::api::batch::views::PoolView;
+use crate::api::batch::{answers, lookup};
 use crate::api::odata::{Field, Filter, Kind, Operators, Value};
 use crate::auth::rights::Right;
-use lote_core::state::Action;
-use lote_core::state::Outcome;
+use lote_core::state::{Action, Outcome};
 use lote_types::model::PoolId;
 use lote_types::spec::PoolPatch;
 use std::collections::BTreeMap;

@@ -14,11 +14,10 @@ use crate::api::native::needs::only_for_operators;
 use crate::api::native::pool_rules::needs_an_operator;
 use crate::api::odata::{Field, Kind, Operators};
 use crate::auth::rights::{Right, may};
-use lote_core::state::command;
 use lote_core::state::command::{SIZE_MAX, TaskAdd};
 use lote_core::state::reply::Version;
 use lote_core::state::{
-    Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, keys,
+    Action, Cluster, ClusterVersion, Outcome, PAST_ATTEMPTS_MAX, ROW_VERSION, command, keys,
 };
 use lote_types::model::{Attempt, TaskId, Usage};
 use lote_types::protocol::codec;

@@ -11,11 +11,10 @@ mod upkeep;
 
 use lab::{Lab, cores, preemptible};
 use lote_core::state::invariants::Watch;
-use lote_core::state::keys;
 use lote_core::state::keys::Table;
 use lote_core::state::preemption::PREEMPTED_AFTER_MS;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, ClusterVersion, RefusalCode};
+use lote_core::state::{Action, ClusterVersion, RefusalCode, keys};
 use lote_types::model::*;
 use lote_types::spec::PoolRulesPatch;
 

@@ -4,10 +4,9 @@ use super::folders::{DISK_FULL, not_stored};
 use super::lab::{Lab, cores, failure_line, submit};
 use super::{check, count_rows, is_raised};
 use lote_core::state::command::ScheduleChange;
-use lote_core::state::keys;
 use lote_core::state::keys::Table;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Condition, INTERNAL_FAULTS_MAX};
+use lote_core::state::{Action, Condition, INTERNAL_FAULTS_MAX, keys};
 use lote_types::model::*;
 use lote_types::spec::*;
 

@@ -3,11 +3,10 @@
 use super::lab::{Lab, MACHINE, cores, preemptible, submit};
 use super::{check, count_rows, is_raised};
 use lote_core::state::command::{FirstTasks, WholeJob};
-use lote_core::state::keys;
 use lote_core::state::keys::Table;
 use lote_core::state::preemption::PREEMPTED_AFTER_MS;
 use lote_core::state::testing::*;
-use lote_core::state::{Action, Event};
+use lote_core::state::{Action, Event, keys};
 use lote_types::model::*;
 use lote_types::spec::{JobPatch, JobSpec, PoolRulesPatch};
 

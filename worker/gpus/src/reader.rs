@@ -4,7 +4,7 @@
 //! `nvidia-smi --gpu-reset`, and hangs or crashes with the driver. So the worker itself never loads
 //! that library.
 
-use super::driver::{self, GpuLook, nvidia};
+use crate::{GpuLook, nvidia};
 use lote_types::model::{FaultSubject, MachineFault};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
@@ -33,7 +33,7 @@ pub fn serve() -> io::Result<()> {
     let stated =
         std::env::args().nth(2).map(|word| word.parse()).transpose().map_err(io::Error::other)?;
 
-    let mut look = driver::look(stated.unwrap_or(0));
+    let mut look = crate::look(stated.unwrap_or(0));
     let is_usable = !look.is_amd && !look.fault.as_ref().is_some_and(|fault| fault.is_fatal);
     if stated.is_some()
         && is_usable
@@ -50,10 +50,10 @@ pub fn read_gpus() -> GpuLook {
 }
 
 /// Passes each look to `note`, until that returns `false`.
-pub(super) fn watch(stated: u32, mut note: impl FnMut(GpuLook) -> bool) {
+pub fn watch(stated: u32, mut note: impl FnMut(GpuLook) -> bool) {
     let mut reader = GpuReader { stated: Some(stated), hanging: None };
     loop {
-        let modules = driver::loaded_modules();
+        let modules = crate::loaded_modules();
         let began = Instant::now();
         let look = reader.read();
 
@@ -67,14 +67,14 @@ pub(super) fn watch(stated: u32, mut note: impl FnMut(GpuLook) -> bool) {
         }
 
         let next = Instant::now() + pause;
-        while Instant::now() < next && driver::loaded_modules() == modules {
+        while Instant::now() < next && crate::loaded_modules() == modules {
             std::thread::sleep(PAUSE_MIN);
         }
     }
 }
 
 /// The look that stands for a child's missing answer.
-pub(super) fn failed_look(error: &io::Error) -> GpuLook {
+pub fn failed_look(error: &io::Error) -> GpuLook {
     let message = format!(
         "no GPU is handed out, because the driver cannot be read ({error}); see `dmesg` there"
     );

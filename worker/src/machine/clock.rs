@@ -3,7 +3,6 @@
 //! Cluster time is the time in the leader's last frame, advanced by the boot clock. It never runs
 //! backwards here. Before the first frame from a leader, it is the machine's own time of day.
 
-use crate::node::machine::Now;
 use lote_keeper::sys::boottime_ms;
 use lote_types::model::Timestamp;
 use std::sync::Arc;
@@ -15,6 +14,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const DELAY_MAX_MS: u64 = 1_000;
 /// How far a delayed frame may set the clock back; enough to correct the drift between two clocks.
 const DRIFT_MS: u64 = 2;
+
+/// The current time on the host's two clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// Boot clock, for durations.
+    pub ms: u64,
+    /// Cluster time, for reports.
+    pub time: Timestamp,
+}
 
 #[derive(Debug, Clone)]
 pub struct Clock {

@@ -6,8 +6,8 @@
 //! switches to the next source if that one times out, disconnects, stalls or sends wrong bytes.
 //! Chunks already received are kept.
 
-use crate::attempt::own::failed;
-use crate::attempt::transfer::Error;
+use crate::transfer::Error;
+use crate::transfer::own::failed;
 use lote_shared::chunks::arriving::Arriving;
 use lote_shared::chunks::borrowed::Target;
 use lote_shared::chunks::fetch::{self, Get, bring};

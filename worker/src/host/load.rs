@@ -1,7 +1,7 @@
 //! Tells the leader how much of this machine is in use.
 
 use crate::machine::memory_mib;
-use crate::outgoing::Outgoing;
+use crate::session::outgoing::Outgoing;
 use lote_types::model::{MachineLoad, Part};
 use lote_types::protocol::host::HostMessage;
 use std::path::PathBuf;

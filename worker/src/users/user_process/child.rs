@@ -2,7 +2,7 @@
 //! worker closes that.
 
 use super::wire::{self, BlockLength, ChildMessage, ChildRequest, Identity, TreeName};
-use crate::attempt::output;
+use crate::users::output_files;
 use lote_shared::chunks::Manifest;
 use lote_shared::folders::archive::{self, BlockReader};
 use lote_shared::folders::index::Index;
@@ -34,9 +34,9 @@ pub fn serve() -> io::Result<()> {
                     outcomes.unwrap_or_else(|error| vec![Err(error.to_string())]),
                 )
             }
-            ChildRequest::ReadEnd { path } => as_output(output::read_end(&path, None)),
+            ChildRequest::ReadEnd { path } => as_output(output_files::read_end(&path, None)),
             ChildRequest::Append { path, line } => {
-                as_output(output::append(&path, None, &line).map(|()| String::new()))
+                as_output(output_files::append(&path, None, &line).map(|()| String::new()))
             }
         };
         wire::send(&stream, &answer)?;

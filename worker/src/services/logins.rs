@@ -4,7 +4,7 @@
 //! (`--node-users`). The passwd database is the only record. Each user's comment field names its
 //! worker, node and expiry, so a restarted worker recognises its users and removes no others.
 
-use crate::clock::Clock;
+use crate::machine::clock::Clock;
 use crate::users::ids::is_pool_id;
 use crate::users::rights::acting_as;
 use lote_keeper::wire::Credentials;

@@ -20,9 +20,9 @@ mod results;
 
 use super::http::HttpStore;
 use super::laying::{self, Coming, lay_down};
-use super::transfer::{Error, FileToFetch, Listed, Page, Sink, Source};
-use crate::cache;
-use crate::swarm::{Bundle, Swarm};
+use super::{Error, FileToFetch, Listed, Page, Sink, Source};
+use crate::transfer::cache;
+use crate::transfer::swarm::{Bundle, Swarm};
 use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};

@@ -5,8 +5,8 @@
 //! (`http://host/account/container?sas`) URLs, since it only appends to the path and the query.
 //! Requests carry no credentials other than the URL's.
 
-use super::transfer::{Error, FileToFetch, Listed, Page, Sink, Source};
-use crate::room;
+use super::{Error, FileToFetch, Listed, Page, Sink, Source};
+use crate::disk::room;
 use base64::Engine;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};

@@ -5,8 +5,8 @@
 //! (`chunks::borrowed`); cached chunks are copied. The file is never a link through which a task
 //! could change the cache.
 
-use super::transfer::Error;
-use crate::room;
+use super::Error;
+use crate::disk::room;
 use lote_shared::chunks::arriving::Arriving;
 use lote_shared::chunks::borrowed::Target;
 use lote_shared::chunks::{self, ChunkStore, Manifest, Piece, Walk};

@@ -1,14 +1,14 @@
 //! `/lote/jobs`: creates jobs together with their first tasks, for the command `lote job submit` in
 //! release 8974e15. Either all jobs are created or none. Signed like a Batch request.
 
-use super::arrays::Array;
 use super::following::Other;
-use super::people::{self, VouchedRequest};
-use super::refuse;
-use super::resources::ResourcesBody;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::requests::{job, task};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages, access};
+use crate::api::native::arrays::Array;
+use crate::api::native::people::VouchedRequest;
+use crate::api::native::resources::ResourcesBody;
+use crate::api::native::{people, refuse};
 use crate::auth::rights::{Right, Who};
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};

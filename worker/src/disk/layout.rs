@@ -9,7 +9,10 @@
 //! For ownership and permissions, see [`crate::users::rights`].
 
 use lote_types::model::{JobId, TaskId, task_directory};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use lote_shared::file_names::inside;
 
@@ -77,6 +80,34 @@ pub fn job_path(job_id: &str) -> Option<String> {
 /// The directory, beside the node's root, that holds task directories until they are deleted.
 pub fn removed(root: &Path) -> PathBuf {
     root.with_file_name("removed")
+}
+
+/// Moves a task's directory aside, and removes the job's and schedule's directories if they are
+/// then empty. Returns the path left to delete.
+pub fn set_aside(directory: &Path, aside: &Path) -> Option<PathBuf> {
+    static NUMBER: AtomicU64 = AtomicU64::new(0);
+    let place = aside.join(NUMBER.fetch_add(1, Ordering::Relaxed).to_string());
+    let moved = fs::rename(directory, &place).or_else(|_| {
+        // Do not create the parents: that would recreate the directory of a deleted node.
+        fs::create_dir(aside).or_else(|error| match error.kind() {
+            ErrorKind::AlreadyExists => Ok(()),
+            _ => Err(error),
+        })?;
+        fs::rename(directory, &place)
+    });
+    let left = match moved {
+        Ok(()) => Some(place),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        // Delete the directory in place: moving another user's directory needs write permission on
+        // it.
+        Err(_) => return Some(directory.to_owned()),
+    };
+    for parent in directory.ancestors().skip(1).take(2) {
+        if fs::remove_dir(parent).is_err() {
+            break;
+        }
+    }
+    left
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! run.
 
 use crate::attempt::packages;
-use crate::beneath::open_beneath;
+use crate::disk::beneath::open_beneath;
 use lote_keeper::removal::remove_in;
 use rustix::fs::{AtFlags, FileType, OFlags, ftruncate, statat};
 use std::ffi::CString;

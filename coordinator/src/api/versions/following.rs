@@ -1,9 +1,9 @@
 //! `/lote/jobs/{job}/after`: makes a job wait until other jobs have ended. Signed like a Batch
 //! request.
 
-use super::refuse;
 use crate::api::batch::errors::{Code, Error};
 use crate::api::batch::{self, BatchApi, Caller, For, Pages};
+use crate::api::native::refuse;
 use crate::auth::rights::Right;
 use actix_web::http::Method;
 use actix_web::{HttpResponse, web};

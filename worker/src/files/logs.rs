@@ -3,8 +3,8 @@
 //! The node's own log is uploaded first, and an error there is returned to the caller. The other
 //! logs follow in the background.
 
-use crate::attempt::transfer::{Error as TransferError, Retries, Sink, retrying, shown};
 use crate::files::{NodeFiles, Served, in_memory};
+use crate::transfer::{Error as TransferError, Retries, Sink, retrying, shown};
 use futures::{StreamExt, stream};
 use lote_types::model::Timestamp;
 use lote_types::protocol::files::Error;

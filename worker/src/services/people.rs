@@ -5,8 +5,8 @@
 //! (`lote_shared::voucher`). The other kind requests an access token for the caller from a
 //! coordinator (`lote_shared::pass`).
 
-use crate::clock::Clock;
-use crate::coordinators::Coordinators;
+use crate::machine::clock::Clock;
+use crate::session::coordinators::Coordinators;
 use lote_shared::network::{Identity, Network, OpenError, Protocol};
 use lote_shared::pass::{WISH_MAX, socket_of_people};
 use lote_shared::voucher::{SOCKETS, Voucher, socket_of_root};
@@ -260,7 +260,7 @@ fn groups(stream: &UnixStream) -> io::Result<Vec<u32>> {
 
 /// Returns the user's name from any directory service, or the numeric id if the user is unknown.
 async fn name(user: u32) -> String {
-    let name = super::here::name_of(user).await.unwrap_or_else(|error| {
+    let name = crate::users::here::name_of(user).await.unwrap_or_else(|error| {
         tracing::warn!(user, %error, "could not look up the name of a user");
         None
     });

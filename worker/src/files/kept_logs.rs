@@ -8,8 +8,8 @@
 //! Empty files are skipped. A name that is already taken gets a numeric suffix, because tests reuse
 //! names.
 
-use crate::files::open_below;
-use crate::logs::{self, NAMES};
+use crate::files::logs::NAMES;
+use crate::files::{logs, open_below};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,13 +9,10 @@
 //! While no download runs, the cache copies in its "borrowed" chunks, which so far exist only in
 //! tasks' files (`chunks::borrowed`).
 
-use crate::folders::Folders;
 use lote_shared::chunks::{self, ChunkId, ChunkStore, Manifest, read};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
-const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// How often to check whether the cache is idle and can copy in the chunks that exist only in
 /// tasks' files (borrowed chunks).
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
@@ -83,13 +80,7 @@ pub fn touch(cache: &ChunkStore, manifest: &Manifest) -> bool {
     walked.is_ok() && all_here
 }
 
-/// Keeps the cache within its size, now and every minute, and copies in the chunks that exist only
-/// in tasks' files.
-pub async fn keep(cache: ChunkStore, folders: Arc<Folders>, bytes_max: u64) {
-    tokio::join!(keep_small(&cache, &folders, bytes_max), keep_settled(&cache));
-}
-
-async fn keep_settled(cache: &ChunkStore) {
+pub(crate) async fn keep_settled(cache: &ChunkStore) {
     let mut busy = 0;
     loop {
         tokio::time::sleep(SETTLE_EVERY).await;
@@ -129,29 +120,11 @@ fn settle(cache: &ChunkStore, is_due: bool) -> Result<(), chunks::Error> {
     Ok(())
 }
 
-async fn keep_small(cache: &ChunkStore, folders: &Arc<Folders>, bytes_max: u64) {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
-    loop {
-        ticks.tick().await;
-        let cache = cache.clone();
-        let folders = Arc::clone(folders);
-        // Unpacked snapshots count towards the cache's limit; unused snapshots may take at most
-        // half of it.
-        let swept = tokio::task::spawn_blocking(move || {
-            sweep(&cache, bytes_max.saturating_sub(folders.sweep(bytes_max / 2)))
-        })
-        .await;
-        if let Ok(Err(error)) = swept {
-            tracing::warn!(%error, "could not clean the chunk cache");
-        }
-    }
-}
-
 #[expect(
     clippy::disallowed_methods,
     reason = "compared with the file system's times, which are this clock's"
 )]
-fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
+pub(crate) fn sweep(cache: &ChunkStore, bytes_max: u64) -> Result<(), chunks::Error> {
     let age = cache.oldest_hold().unwrap_or(Duration::ZERO).saturating_add(MARGIN);
     let Some(before) = SystemTime::now().checked_sub(age) else { return Ok(()) };
     let mut cached = Vec::new();

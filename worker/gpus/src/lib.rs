@@ -1,13 +1,21 @@
 //! One look at the machine's GPUs. It runs in a child process ([`super::reader`]).
 
-pub(super) mod amd;
-pub(super) mod nvidia;
+pub mod amd;
+mod nvidia;
+pub mod reader;
 
 use lote_types::model::MachineFault;
 use rustix::fs::{Mode, stat};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The variable that lists the GPUs that a task has reserved.
+pub const GPUS: &str = "LOTE_GPUS";
+/// The variable that lists the UUIDs of the GPUs in [`GPUS`].
+pub const GPU_UUIDS: &str = "LOTE_GPU_UUIDS";
+/// The environment variable that tells programs which AMD GPUs they may use.
+pub const AMD_GPUS: &str = "ROCR_VISIBLE_DEVICES";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuLook {
@@ -47,7 +55,7 @@ pub struct Reading {
 
 /// Looks at the GPUs of one maker, NVIDIA first. `stated` is how many GPUs the operator says there
 /// are.
-pub(super) fn look(stated: u32) -> GpuLook {
+fn look(stated: u32) -> GpuLook {
     let of_nvidia = nvidia::look(stated);
     if !of_nvidia.cards.is_empty() {
         return of_nvidia;
@@ -60,7 +68,7 @@ pub(super) fn look(stated: u32) -> GpuLook {
 }
 
 /// Whether each maker's kernel module is loaded. This is cheap, and cannot hang.
-pub(super) fn loaded_modules() -> [bool; 2] {
+fn loaded_modules() -> [bool; 2] {
     [nvidia::CARDS, amd::NODES].map(|folder| Path::new("/").join(folder).exists())
 }
 

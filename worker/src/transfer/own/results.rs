@@ -2,7 +2,7 @@
 //! result touches this machine's disk.
 
 use super::{Conversation, OwnStore, failed};
-use crate::attempt::transfer::{Error, Retries, retrying};
+use crate::transfer::{Error, Retries, retrying};
 use lote_shared::chunks::read::Reader;
 use lote_shared::chunks::seal::Seal;
 use lote_shared::chunks::store::Elsewhere;

@@ -4,6 +4,12 @@
 //! and hands everything else on. Content is streamed between network and disk; nothing here ever
 //! holds a whole file.
 
+pub mod cache;
+pub mod http;
+pub(crate) mod laying;
+pub mod own;
+pub mod swarm;
+
 use futures::future::BoxFuture;
 use lote_shared::chunks::Manifest;
 use lote_types::model::Producer;
